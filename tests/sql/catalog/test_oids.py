@@ -106,6 +106,67 @@ def test_constants_follow_a_rename_and_fall_back_on_the_name_of_a_dropped_object
     run_async(scenario())
 
 
+async def upgraded(script, version=Since.STABLE_OIDS - 1):
+    """Return a database in which an older release has run the script, and a session of it."""
+    database = Database(version)
+    session = await database.session()
+    await run(session, script)
+    await database.upgrade(Since.STABLE_OIDS)
+    return database, session
+
+
+INDEXED = "CREATE SCHEMA s; CREATE ROLE r; CREATE TABLE s.t (k int CONSTRAINT i UNIQUE); SET search_path = public, s"
+
+
+@pytest.mark.parametrize("version", [Since.RESOLVED_DEFINITIONS - 1, Since.STABLE_OIDS - 1])
+@pytest.mark.parametrize(
+    ("constant", "rename", "name"),
+    [
+        ("'i'::regclass", "ALTER INDEX i RENAME TO j; CREATE INDEX i ON t (k)", "j"),
+        ("'s.i'::regclass", "ALTER TABLE t RENAME CONSTRAINT i TO j", "j"),
+        ("'s.i'::regclass", "ALTER TABLE t SET SCHEMA public", "i"),
+        ("'i'::regclass", "ALTER SCHEMA s RENAME TO z", "z.i"),
+        ("'s'::regnamespace", "ALTER SCHEMA s RENAME TO z", "z"),
+        ("'r'::regrole", "ALTER ROLE r RENAME TO q", "q"),
+    ],
+)
+def test_constants_of_an_older_release_follow_a_rename(version, constant, rename, name):
+    users = f"CREATE VIEW v AS SELECT {constant}::text; CREATE TABLE d (name text DEFAULT {constant}::text)"
+
+    async def scenario():
+        _, session = await upgraded(f"{INDEXED}; {users}", version)
+        before = await rows(session, "TABLE v")
+        await run(session, f"BEGIN; {rename}; ROLLBACK")
+        assert await rows(session, "TABLE v") == before
+        await run(session, f"{rename}; INSERT INTO d DEFAULT VALUES")
+        assert await rows(session, "TABLE v UNION ALL TABLE d") == [(name,), (name,)]
+
+    run_async(scenario())
+
+
+def test_older_constant_follows_a_role_that_is_renamed_in_another_database():
+    async def scenario():
+        database, session = await upgraded("CREATE ROLE r; CREATE VIEW v AS SELECT 'r'::regrole::text")
+        await run(session, "CREATE DATABASE x TEMPLATE defaultdb")
+        other = await database.session("x")
+        await run(other, "ALTER ROLE r RENAME TO q")
+        assert await rows(session, "TABLE v") == await rows(other, "TABLE v") == [("q",)]
+
+    run_async(scenario())
+
+
+def test_older_constant_that_fits_several_indexes_keeps_its_name_with_a_warning():
+    async def scenario():
+        _, session = await upgraded(
+            f"{INDEXED}; CREATE TABLE u (k int CONSTRAINT i UNIQUE); CREATE VIEW v AS SELECT 'i'::regclass::oid"
+        )
+        await session.execute("ALTER INDEX s.i RENAME TO j")
+        assert "exists in several schemas" in session.notices[-1].message
+        assert await rows(session, "TABLE v") == [(await oid_of_relation(session, "public.i"),)]
+
+    run_async(scenario())
+
+
 def test_first_session_after_an_upgrade_resolves_the_collisions_of_computed_oids():
     checks = "SELECT oid, pg_get_constraintdef(oid) FROM pg_constraint WHERE contype = 'c' ORDER BY conname"
 

@@ -69,12 +69,13 @@ class Definition:
     `text` is set while the definition is stored as SQL text (`ddl.compat`). `tree` is None if that text does not bind.
     """
 
-    __slots__ = ("references", "text", "tree")
+    __slots__ = ("_has_constant_without_oid", "references", "text", "tree")
 
     def __init__(self, tree: Node | None, references: tuple[Reference, ...] = (), text: str = "") -> None:
         self.tree = tree
         self.references = references
         self.text = text
+        self._has_constant_without_oid: bool | None = None
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Definition) and (self.tree, self.text) == (other.tree, other.text)
@@ -92,6 +93,13 @@ class Definition:
             case Node(kind="collate", fields=(Node(kind="column", fields=(_, _, int(position), *_)), *_)):
                 return position
         return None
+
+    @property
+    def has_constant_without_oid(self) -> bool:
+        """Whether a constant has only the name of its object, as before cluster version 19."""
+        if self._has_constant_without_oid is None:
+            self._has_constant_without_oid = self.tree is not None and _lacks_oid(self.tree)
+        return self._has_constant_without_oid
 
     @property
     def own_columns(self) -> list[int]:
@@ -138,6 +146,17 @@ def nodes_of(tree: Node) -> Iterator[Node]:
     for one in popped(stack):
         yield one
         stack += [field for field in reversed(one.fields) if isinstance(field, Node)]
+
+
+def _lacks_oid(tree: Node) -> bool:
+    """Unlike `nodes_of`, this never lets other tasks run, because the catalog calls it while it updates its indexes."""
+    nodes = [tree]
+    while nodes:
+        one = nodes.pop()
+        if one.kind == "by name" and len(one.fields) == 1:
+            return True
+        nodes += [field for field in one.fields if isinstance(field, Node)]
+    return False
 
 
 def transformed(tree: Node, change: Callable[[Node], Node]) -> Node:

@@ -60,6 +60,8 @@ STORED_AS_TEXT: Final = 1
 
 No object has this id. `ddl.compat` migrates those objects.
 """
+STORED_WITHOUT_OID: Final = 2
+"""Another pseudo object id, for the objects whose constants `ddl.named_constants` updates after a rename."""
 
 
 class PartKind(NamedTuple):
@@ -283,8 +285,11 @@ def referenced_ids(descriptor: Descriptor) -> set[int]:
     """Return the ids of the other relations, types and functions that an object depends on."""
     found = {edge.target.object_id for edge in edges_of(descriptor)} - {descriptor.id}
     is_listed = isinstance(descriptor, ExtensionDesc) and descriptor.listed
-    if is_listed or any(one.text and one.tree is not None for one in definitions_in(descriptor)):
+    definitions = list(definitions_in(descriptor))
+    if is_listed or any(one.text and one.tree is not None for one in definitions):
         found.add(STORED_AS_TEXT)
+    if any(one.has_constant_without_oid for one in definitions):
+        found.add(STORED_WITHOUT_OID)
     return found
 
 

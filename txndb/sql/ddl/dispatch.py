@@ -29,6 +29,7 @@ from txndb.sql.ddl.functions.triggers import alter_trigger, create_trigger, drop
 from txndb.sql.ddl.index_data.backfill import check_entries_stay
 from txndb.sql.ddl.integrity.not_nulls import check_not_nulls
 from txndb.sql.ddl.lookup import must_own_named
+from txndb.sql.ddl.named_constants import follow_renames
 from txndb.sql.ddl.newer_properties import check_newer_properties
 from txndb.sql.ddl.objects import collations, databases, extensions, text_search, types
 from txndb.sql.ddl.part_oids import assign_part_oids
@@ -226,6 +227,7 @@ async def _update_dependents(c: DdlContext, before: Catalog, node: ast.Statement
     check_not_nulls(c, before)
     indexes.check_key_types(c, before)
     check_newer_properties(c, before)
+    follow_renames(c, before)
     await assign_part_oids(c, before)
     store_changes(c, before)
 

@@ -89,7 +89,8 @@ class Resolver:
     def __init__(
         self, context: CatalogContext, env: EvalContext, cluster_version: int = BINARY_VERSION
     ) -> None:
-        self._has_stable_oids = cluster_version >= Since.STABLE_OIDS
+        # A tree that is stored as text needs the oid too, so that the text names the object with its schema.
+        self._keeps_oids = not Since.RESOLVED_DEFINITIONS <= cluster_version < Since.STABLE_OIDS
         self._catalog = context.catalog
         self._env = copy(env)
         self._env.names = CatalogNames(context)
@@ -293,7 +294,7 @@ class Resolver:
             raise
         stored = stored_value(self._catalog, type_, value)
         if type_.name in _BY_NAME and stored == node("label", value) and value >= FIRST_USER_ID:
-            stored = node("by name", str(syntax.value), *([value] if self._has_stable_oids else []))
+            stored = node("by name", str(syntax.value), *([value] if self._keeps_oids else []))
         return node("constant", type_node(type_.base), stored)
 
     def _range(self, position: int, alias: str | None) -> Node:
