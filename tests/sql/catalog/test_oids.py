@@ -155,13 +155,23 @@ def test_older_constant_follows_a_role_that_is_renamed_in_another_database():
     run_async(scenario())
 
 
+def test_older_constant_in_a_temporary_view_follows_an_index_and_no_table_of_that_name():
+    async def scenario():
+        _, session = await upgraded(f"{INDEXED}; CREATE TEMP VIEW v AS SELECT 'i'::regclass::text")
+        await run(session, "CREATE TABLE public.i (); ALTER INDEX s.i RENAME TO j; ALTER TABLE i RENAME TO u")
+        assert await rows(session, "TABLE v") == [("j",)]
+
+    run_async(scenario())
+
+
 def test_older_constant_that_fits_several_indexes_keeps_its_name_with_a_warning():
     async def scenario():
         _, session = await upgraded(
             f"{INDEXED}; CREATE TABLE u (k int CONSTRAINT i UNIQUE); CREATE VIEW v AS SELECT 'i'::regclass::oid"
         )
-        await session.execute("ALTER INDEX s.i RENAME TO j")
-        assert "exists in several schemas" in session.notices[-1].message
+        await session.execute("ALTER INDEX public.i RENAME TO j")
+        assert "constant 'i' in \"v\" keeps that name" in session.notices[-1].message
+        await run(session, "ALTER INDEX s.i RENAME TO j; CREATE INDEX i ON u (k)")
         assert await rows(session, "TABLE v") == [(await oid_of_relation(session, "public.i"),)]
 
     run_async(scenario())

@@ -1,7 +1,10 @@
 """Makes the constants that were stored before cluster version 19 follow a rename, as newer ones do.
 
-Such a constant has only the name of its index, role or schema, as in `'i'::regclass`. The statement that takes the name
-away adds the oid. Doing that during the upgrade would make it wait for the users of every such definition.
+Such a constant has only the name of its index, role or schema, as in `'i'::regclass`. The rename adds the oid. Doing
+that during the upgrade would make the upgrade wait for the users of every such definition.
+
+The search path was not stored, so a name may fit indexes in several schemas. The constant then gets None as its oid,
+and keeps its name for good. Otherwise it would follow whichever of those indexes is renamed last.
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ def follow_renames(c: DdlContext, before: Catalog) -> None:
         return
     renames = _Renames(c, before)
     for owner in owners:
-        if temporary_schema_of(c.catalog.tracking(None), owner):
+        if temporary_schema_of(c.catalog.tracking(None), owner) not in ("", c.info.temporary):
             continue  # Only its own session may change it (rule D12).
         changed = with_definitions(owner, partial(renames.with_oids, owner))
         if changed != owner and c.catalog.by_id(owner.id):  # The look-up puts the owner in the read set.
@@ -62,38 +65,38 @@ class _Renames:
         self._c = c
         self._before = before.tracking(None)
         self._after = c.catalog.tracking(None)
-        self._oids: dict[_Constant, int | None] = {}
+        self._renamed: dict[_Constant, set[int]] = {}
 
     def with_oids(self, owner: Any, _part: object, _field: str, definition: Definition) -> Definition:
         if definition.tree is None or not definition.has_constant_without_oid:
             return definition
-        tree = transformed(definition.tree, partial(self._with_oid, owner.database_id))
+        tree = transformed(definition.tree, partial(self._with_oid, owner))
         return Definition(tree, definition.references, definition.text)
 
-    def _with_oid(self, database_id: int, tree: Node) -> Node:
+    def _with_oid(self, owner: Any, tree: Node) -> Node:
         match tree:
             case Node("constant", (Node("type", (int(type_oid), *_)), Node("by name", (str(text),)))):
-                constant = _Constant(database_id, type_by_oid(type_oid).name, text)
-                if constant not in self._oids:
-                    self._oids[constant] = self._oid_to_store(constant)
-                if oid := self._oids[constant]:
+                oids = self._candidates(_Constant(owner.database_id, type_by_oid(type_oid).name, text))
+                if len(oids) > 1:
+                    self._c.warn(
+                        f"""constant '{text}' in "{owner.name}" keeps that name until its definition is replaced,"""
+                        " because an older release did not store which schema's index it means"
+                    )
+                if oids:
+                    oid = min(oids) if len(oids) == 1 else None
                     return node("constant", tree.fields[0], node("by name", text, oid))
         return tree
 
-    def _oid_to_store(self, constant: _Constant) -> int | None:
-        meanings = self._meanings(self._before, constant)
-        if not meanings or meanings.items() <= self._meanings(self._after, constant).items():
-            return None
-        oid, *others = set(meanings.values())
-        if others:
-            self._c.warn(
-                f'a regclass constant from an older release names "{constant.text}", which exists in several'
-                " schemas, so it does not follow this rename"
-            )
-        return None if others else oid
+    def _candidates(self, constant: _Constant) -> set[int]:
+        """Return the oids that the constant may have meant, or none if the statement has renamed none of them."""
+        if constant not in self._renamed:
+            meanings = self._meanings(self._before, constant)
+            is_unchanged = meanings.items() <= self._meanings(self._after, constant).items()
+            self._renamed[constant] = set() if is_unchanged else set(meanings.values())
+        return self._renamed[constant]
 
     def _meanings(self, catalog: Catalog, constant: _Constant) -> dict[str, int]:
-        """Return what the constant refers to under each search path that matters, since its own was not stored."""
+        """Return what the constant refers to under each search path that matters."""
         database = catalog.descriptors[constant.database_id]
         schemas = ["pg_catalog"]
         if constant.type_name == "regclass" and len(split_name(constant.text)) == 1:
@@ -105,5 +108,7 @@ class _Renames:
             info = SessionInfo("root", database.name, database.id, (schema,))
             names = CatalogNames(CatalogContext(catalog, info, virtual=self._c.virtual))
             with suppress(SqlError):
-                meanings[schema] = names.oid_of(constant.type_name, constant.text)
+                oid = names.oid_of(constant.type_name, constant.text)
+                if constant.type_name != "regclass" or catalog.index_by_id(oid):  # Tables were stored by id.
+                    meanings[schema] = oid
         return meanings
