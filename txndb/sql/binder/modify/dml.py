@@ -30,7 +30,7 @@ from txndb.sql.binder.query.inheritance import is_append_rel, partition_conditio
 from txndb.sql.binder.query.queries import QueryBinder
 from txndb.sql.binder.query.system_columns import with_upsert_xmax
 from txndb.sql.binder.query.virtual_columns import expand_virtual_columns, has_virtual_columns
-from txndb.sql.binder.scalar.coerce import coerce, type_display
+from txndb.sql.binder.scalar.coerce import coerce, type_display, with_oids
 from txndb.sql.binder.scalar.collations import without_collate_clause
 from txndb.sql.binder.scalar.compat import as_written_now
 from txndb.sql.binder.scalar.domains import constrained
@@ -441,16 +441,20 @@ class DmlBinder:
             column.origin = bare.origin
         exprs = self.queries.exprs(named, "index expressions")
         self.st.is_as_stored = True
-        wanted = [exprs.bind_known(as_written_now(element.expr)) for element in node.elements]
+        wanted = [
+            with_oids(self.st, exprs.bind_known(as_written_now(element.expr))) for element in node.elements
+        ]
         where = node.target_where
         given = _conjuncts(exprs.bind_condition(as_written_now(where), "WHERE")) if where else []
+        given = [with_oids(self.st, part) for part in given]
         self.st.is_as_stored = False
         stored = over_columns(self.st, self.target.table, scan.columns)
 
         def value(position: int) -> Expr:
             column = table.column_at(position)
             if column.hidden and column.generated:
-                return stored.bind_known(as_written_now(restore(self.st.catalog, column.generated, table)))
+                syntax = as_written_now(restore(self.st.catalog, column.generated, table))
+                return with_oids(self.st, stored.bind_known(syntax))
             return stored.bind_known(ast.ColumnRef((column.name,)))
 
         found = tuple(

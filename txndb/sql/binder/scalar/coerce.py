@@ -12,6 +12,7 @@ the first type that it is coerced to.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -34,7 +35,7 @@ from txndb.sql.catalog.rowtypes import fields_of, find_row_type
 from txndb.sql.functions import resolve
 from txndb.sql.functions.definition import identity
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Call, Const, Expr, MakeArray, Param, Untyped
+from txndb.sql.plan.expr import Call, Const, Expr, MakeArray, Param, Untyped, transform
 from txndb.sql.types import EvalContext, format_text, parse_text
 from txndb.sql.types.casts import Cast, Coercion, can_coerce, cannot_cast, find_cast
 from txndb.sql.types.core import (
@@ -44,6 +45,7 @@ from txndb.sql.types.core import (
     NAME,
     POINT,
     RECORD,
+    REG_OIDS,
     SEARCH_OIDS,
     TEXT,
     UNKNOWN,
@@ -145,6 +147,22 @@ def _search_object(st: BindContext, expr: Expr, target: SqlType, context: Coerci
     if st.resolver and position:
         st.resolver.note_constant(position, target)
     return Const(target, oid)
+
+
+def with_oids(st: BindContext, expr: Expr) -> Expr:
+    """Look up constants such as `'t'::regclass` now, so that expressions that name the same objects are equal."""
+
+    def look_up(part: Expr) -> Expr | None:
+        match part:
+            case Call(cast=True, args=(Const(value=str(name)),)) if part.type.oid in REG_OIDS:
+                # The cast of a name that does not exist fails only if it is reached.
+                with suppress(SqlError):
+                    return Const(
+                        part.type, parse_text(part.type, name, EvalContext(names=CatalogNames(st.naming)))
+                    )
+        return None
+
+    return transform(expr, look_up)
 
 
 def _as_composite(st: BindContext, row: Expr, target: SqlType, context: Coercion, position: int) -> Expr:
