@@ -19,6 +19,8 @@ A definition is a tree of `Node`s in which every name is resolved. `binder.defin
     constant(type, value)               the value is text, or for types that the catalog defines one of:
     label(number), object(id), by name(text, oid if known), array(items), bounds(array, lower bounds),
     composite(position, value, position, value, …)
+
+The oid of "by name" is absent before cluster version 19, and None if `ddl.named_constants` found the name ambiguous.
 """
 
 from __future__ import annotations

@@ -282,7 +282,10 @@ def edges_of(found: Descriptor) -> Iterator[Edge]:
 
 
 def referenced_ids(descriptor: Descriptor) -> set[int]:
-    """Return the ids of the other relations, types and functions that an object depends on."""
+    """Return the ids of the other relations, types and functions that an object depends on.
+
+    They may include the pseudo ids `STORED_AS_TEXT` and `STORED_WITHOUT_OID`.
+    """
     found = {edge.target.object_id for edge in edges_of(descriptor)} - {descriptor.id}
     is_listed = isinstance(descriptor, ExtensionDesc) and descriptor.listed
     definitions = list(definitions_in(descriptor))
