@@ -32,7 +32,8 @@ HAPROXY = shutil.which("haproxy", path=SEARCH_PATH)
 PGBOUNCER = shutil.which("pgbouncer", path=SEARCH_PATH)
 ACCOUNTS = 100
 ATTEMPTS = 20
-RETRYABLE = {"40001", "40P01", "53000", "57P03"}
+CONFLICTS = {"40001", "40P01"}
+RETRYABLE = CONFLICTS | {"53000", "57P03"}
 
 pytestmark = [
     pytest.mark.process,
@@ -143,6 +144,7 @@ class Client:
         try:
             if self._connection.closed:
                 self._connection = self._connect()
+            self._connection.rollback()  # The previous attempt may have ended with a conflict.
             execute = self._connection.execute
             if execute("INSERT INTO transfers VALUES (%s) ON CONFLICT DO NOTHING", (transfer_id,)).rowcount:
                 execute("UPDATE accounts SET balance = balance - 1 WHERE id = %s", (source,))
@@ -154,7 +156,9 @@ class Client:
             if not is_lost and error.sqlstate not in RETRYABLE:
                 raise
             self.lost_connections += is_lost
-            self._connection.close()
+            # A client that reconnected after a conflict could move to a restarted node, and miss every restart.
+            if error.sqlstate not in CONFLICTS:
+                self._connection.close()
             return False
 
 
