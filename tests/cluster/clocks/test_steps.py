@@ -111,7 +111,7 @@ def test_t8_node_that_starts_alone_does_not_trust_its_clock():
 
 
 def test_t8_small_clock_step_is_confirmed_without_waiting_for_a_paused_node():
-    world = pinned_world(50_000, error_us=10_000)
+    world = pinned_world(50_000, error_us=10_000, shares_host=False)
     world.hosts[2].incarnation.pause()
     world.hosts[0].clock.jump(3_000)
     clock = world.node(1).clock
@@ -147,6 +147,81 @@ def test_t8_reads_see_earlier_commits_after_all_clocks_step_back_together(step_u
                 assert error.code == "57P03"
         world.wait(0.1)
     pytest.fail("node 3 did not serve again")
+
+
+def set_all_clocks(world, jump_us):
+    for host in world.hosts:
+        host.clock.jump(jump_us)
+
+
+@pytest.mark.parametrize("error_us", [0, 1_000], ids=["no error", "fixed error"])
+@pytest.mark.parametrize("step_us", [5_000, -5_000, 45_000, -45_000])
+def test_t8_small_steps_of_a_shared_clock_fail_no_statement_and_hide_no_commit(step_us, error_us):
+    world = pinned_world(error_us, error_us=error_us)
+    writer, reader = world.connect(2), world.connect(3)
+
+    async def write_and_read():
+        for count in range(1, 4):
+            await writer.execute("BEGIN")
+            await writer.execute(f"UPDATE t SET v = {count} WHERE k = 1")
+            set_all_clocks(world, (2 * count - 1) * step_us)
+            await writer.execute("COMMIT")
+            set_all_clocks(world, 2 * count * step_us)
+            assert (await reader.execute("SELECT v FROM t WHERE k = 1")).rows == [(count,)]
+
+    world.run(write_and_read())
+    assert world.node(3).clock.time.step_count >= 3
+
+
+@pytest.mark.parametrize(("step_us", "is_trusted"), [(100_000, True), (100_001, False), (-100_001, False)])
+def test_t8_only_a_small_step_of_a_shared_clock_is_confirmed_without_a_vote(step_us, is_trusted):
+    world = pinned_world(0, error_us=0)
+    clock = world.node(2).clock
+
+    async def is_trusted_after_step():
+        set_all_clocks(world, step_us)
+        clock.now()
+        return clock.within_bound()
+
+    assert world.run(is_trusted_after_step()) is is_trusted
+
+
+def test_t8_small_steps_of_a_shared_clock_move_no_lease():
+    world = pinned_world(0, error_us=0)
+    terms = [slot.replica.raft.term for slot in world.node(1).store.slots.values()]
+    for count in range(1, 60):
+        set_all_clocks(world, count * 5_000)
+        world.wait(0.05)
+    assert [slot.replica.raft.term for slot in world.node(1).store.slots.values()] == terms
+
+
+@pytest.mark.parametrize("is_paused", [False, True], ids=["idle", "paused"])
+def test_t8_node_misses_no_commit_after_a_shared_clock_was_ahead_and_came_almost_back(is_paused):
+    """A paused node sees only the sum of the two steps, which is small. Its own floor is then too low."""
+    world = pinned_world(0, error_us=0)
+    reader = world.connect(3)
+    world.execute(reader, "SELECT v FROM t WHERE k = 1")
+    if is_paused:
+        world.pause(3)
+        world.wait(1.0)
+    set_all_clocks(world, 500_000)
+    world.wait(0.1)
+    world.at(1, "UPDATE t SET v = 7 WHERE k = 1")
+    committed_us = world.node(1).clock.time.now_us()
+    set_all_clocks(world, 5_000)
+    world.wait(0.1)
+
+    async def take_snapshot():
+        clock = world.node(3).clock
+        clock.now()
+        return physical_us(clock.snapshot_ts()) if clock.within_bound() else None
+
+    if is_paused:
+        assert world.run(take_snapshot()) is None
+        world.resume(3)
+        world.wait(0.05)
+    assert world.run(take_snapshot()) >= committed_us
+    assert world.execute(reader, "SELECT v FROM t WHERE k = 1") == [(7,)]
 
 
 def test_t8_leaseholder_refuses_a_commit_timestamp_far_in_the_future():
@@ -272,7 +347,7 @@ def test_t9_multi_node_cluster_suggests_the_time_offset_command_after_all_clocks
 
 
 def test_t8_clock_that_is_stepped_back_into_its_bound_is_not_trusted_before_it_is_confirmed():
-    world = pinned_world(50_000, error_us=1_000)
+    world = pinned_world(50_000, error_us=1_000, shares_host=False)
     clock = world.node(2).clock
     world.hosts[1].clock.pin(-30_000, 60_000)
     world.wait(1)

@@ -51,9 +51,9 @@ def join_request(world: LeaseWorld, admitting: int, error_us: int, host_id: str 
     )
 
 
-def pinned_world(bound_us: int, *, error_us: int) -> LeaseWorld:
+def pinned_world(bound_us: int, *, error_us: int, shares_host: bool = True) -> LeaseWorld:
     """Return three nodes with a table `t` of 20 rows, whose clocks are right and report an error of `error_us`."""
-    world = LeaseWorld(started=0)
+    world = LeaseWorld(started=0, seed=1 if shares_host else 3)
     for host in world.hosts:
         host.clock.pin(0, bound_us)
     world.join(1)

@@ -100,6 +100,7 @@ class BackgroundTasks:
     def _tick(self) -> None:
         store = self._node.store
         self._node.loop_watch.on_tick()
+        self._clock_keeper.on_tick()
         store.disk.on_tick()
         store.resources.for_catalog = self._node.version_in_use >= Since.DISK_RESERVE
         store.capacity.charge_moved_rows()
