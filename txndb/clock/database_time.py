@@ -36,8 +36,6 @@ class DatabaseTime:
         self.floor_us = 0
         """A database time that may have been used already. New timestamps must be above it."""
         self.step_count = 0
-        self.unread_us = 0
-        """How long the clock had not been read when its last step was found. All steps in that time look like one."""
         self._on_step: Callable[[int], None] | None = None
         self._last_us = 0
         self._checked_us = source.monotonic_us()
@@ -97,8 +95,7 @@ class DatabaseTime:
         before_us = source.monotonic_us()
         wall_us = source.wall_us()
         after_us = source.monotonic_us()
-        unread_us = after_us - self._checked_us
-        allowed_us = STEP_US + unread_us * source.drift_ppm // 1_000_000
+        allowed_us = STEP_US + (after_us - self._checked_us) * source.drift_ppm // 1_000_000
         expected_us = self._difference_us
         is_step = not wall_us - after_us - allowed_us <= expected_us <= wall_us - before_us + allowed_us
         if is_step or after_us - before_us <= JITTER_US:
@@ -109,7 +106,6 @@ class DatabaseTime:
                 self.raise_floor(after_us + expected_us + allowed_us + self.offset_us)
             self.is_confirmed = False
             self.step_count += 1
-            self.unread_us = unread_us
             source.on_step()
             on_step(self._difference_us - expected_us)
         return wall_us

@@ -5,9 +5,6 @@ After a start or a step, database time stands still and the node does not serve 
 1. Enough other machines agree with it (rule T8, `txndb.cluster.clocks.watch`).
 2. It has about reached its floor, the highest time that may have been used before. A cluster of one process does not
    wait for a floor that is over a minute ahead, but stores an offset for database time (rule T9).
-
-The node asks nobody if it is the only member, or after a small step of a clock that all members share. It then confirms
-the clock within the reading that found the step, so that no statement fails.
 """
 
 from __future__ import annotations
@@ -33,14 +30,6 @@ from txndb.releases.versions import Since
 CATCH_UP_US: Final = 1_000_000
 """A node serves while its clock is at most this far below its floor. Its statements then wait for the rest (T2)."""
 CONFIRM_EVERY_S: Final = 0.2
-SMALL_STEP_US: Final = 100_000
-"""A step of a shared clock up to this size needs no vote. The host of a virtual machine may make one every second."""
-UNREAD_US_MAX: Final = 1_000_000
-"""A step counts as small only if the clock was read at most this long before.
-
-A paused process sees only the sum of all steps. A large step and its correction would look like a small one, and only
-the other members know the timestamps that were used in between.
-"""
 
 
 class ClockKeeper:
@@ -101,20 +90,9 @@ class ClockKeeper:
         )
         self._is_agreed = False
         self._stepped.set()
-        if not self._is_confirming and self._can_confirm_alone(step_us) and self._is_usable():
-            time.confirm(time.step_count)
+        if not self._is_confirming and not self._others() and not time.offset_us and self._is_usable():
+            time.confirm(time.step_count)  # there is nobody to ask, so no statement needs to fail
         self._confirm_in_background()
-
-    def _can_confirm_alone(self, step_us: int) -> bool:
-        """Return whether a step needs neither the other members' answers nor a new offset.
-
-        Members that share the clock would agree with it. Each finds the step itself, and raises its own floor.
-        """
-        time = self._node.clock.time
-        is_small = abs(step_us) <= SMALL_STEP_US and time.unread_us <= UNREAD_US_MAX
-        if is_small and self._are_all_on_this_host():
-            return True
-        return not self._others() and not time.offset_us
 
     def _confirm_in_background(self) -> None:
         if not self._is_confirming and not self._node.clock.time.is_confirmed:
@@ -194,22 +172,11 @@ class ClockKeeper:
     def _shared_host(self) -> str | None:
         return None if self._node.identity.left_host else self._node.options.host_id
 
-    def _are_all_on_this_host(self) -> bool:
-        """Return whether all members read this host's clock, even if each reports an error, as with `--clock fixed`."""
-        host_id = self._node.options.host_id
-        return self._shared_host() is not None or all(
-            member.host_id == host_id for member in self._others().values()
-        )
-
     def _states(self) -> list[RangeState]:
         states = (slot.replica.state for slot in self._node.store.slots.values())
         return [state for state in states if state is not None]
 
     # -- watching a clock that is in use -------------------------------------------------------------------
-
-    def on_tick(self) -> None:
-        """Look for a step, so that an idle node does not take two steps for one."""
-        self._node.clock.time.unconfirmed_us()
 
     def on_time(self) -> None:
         """Raise or lower the clock error bound if that is due, and compare clocks. Called about once a second."""
