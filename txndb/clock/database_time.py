@@ -4,6 +4,9 @@ A *step* is a jump of the wall clock against the monotonic clock. After a step, 
 database time stands still at its last reading until the owner calls `confirm`. A wrong clock therefore never reaches a
 timestamp.
 
+A *small* step of a clock that all members share leaves it confirmed. The other members would agree with the clock, and
+each of them finds the step itself and raises its own floor.
+
 Invariants:
 
 1. `now_us` returns only readings of a confirmed clock.
@@ -19,6 +22,14 @@ from txndb.clock.source import TimeSource
 
 STEP_US: Final = 1_000
 """A jump of more than this, beyond drift, is a step."""
+SMALL_STEP_US: Final = 100_000
+"""The largest small step. The host of a virtual machine may step its clock by a few milliseconds every second."""
+UNREAD_US_MAX: Final = 1_000_000
+"""A step counts as small only if the clock was read at most this long before.
+
+A paused process sees only the sum of all steps. A large step and its correction would look like a small one, and only
+the other members know the timestamps that were used in between.
+"""
 JITTER_US: Final = 100
 """The two clocks are read one after the other, so their difference varies. Up to this, it is not examined further."""
 
@@ -36,7 +47,11 @@ class DatabaseTime:
         self.floor_us = 0
         """A database time that may have been used already. New timestamps must be above it."""
         self.step_count = 0
+        """The number of steps that needed confirmation."""
+        self.small_step_count = 0
+        """The number of the other steps."""
         self._on_step: Callable[[int], None] | None = None
+        self._is_shared: Callable[[], bool] | None = None
         self._last_us = 0
         self._checked_us = source.monotonic_us()
         """The monotonic time of the last reading."""
@@ -45,13 +60,17 @@ class DatabaseTime:
         self._difference_us = source.wall_us() - self._checked_us
         """The wall clock minus the monotonic clock, which only drift and steps change."""
 
-    def require_confirmation(self, on_step: Callable[[int], None]) -> None:
+    def require_confirmation(
+        self, on_step: Callable[[int], None], is_shared: Callable[[], bool] | None = None
+    ) -> None:
         """Stop the time until `confirm` is called, now and after each step. `on_step` is called with a step's size.
 
-        Without this call, the wall clock is always taken as it is.
+        A small step does not stop the time while `is_shared` says that all members read this clock. Without this call,
+        the wall clock is always taken as it is.
         """
         self.is_confirmed = False
         self._on_step = on_step
+        self._is_shared = is_shared
 
     def now_us(self) -> int:
         """Return the database time in microseconds since the Unix epoch. It stands still while it is unconfirmed."""
@@ -95,7 +114,8 @@ class DatabaseTime:
         before_us = source.monotonic_us()
         wall_us = source.wall_us()
         after_us = source.monotonic_us()
-        allowed_us = STEP_US + (after_us - self._checked_us) * source.drift_ppm // 1_000_000
+        unread_us = after_us - self._checked_us
+        allowed_us = STEP_US + unread_us * source.drift_ppm // 1_000_000
         expected_us = self._difference_us
         is_step = not wall_us - after_us - allowed_us <= expected_us <= wall_us - before_us + allowed_us
         if is_step or after_us - before_us <= JITTER_US:
@@ -104,11 +124,19 @@ class DatabaseTime:
         if is_step:
             if self.is_confirmed:
                 self.raise_floor(after_us + expected_us + allowed_us + self.offset_us)
-            self.is_confirmed = False
-            self.step_count += 1
+            step_us = self._difference_us - expected_us
+            if self._stays_confirmed(step_us, unread_us):
+                self.small_step_count += 1
+            else:
+                self.is_confirmed = False
+                self.step_count += 1
             source.on_step()
-            on_step(self._difference_us - expected_us)
+            on_step(step_us)
         return wall_us
+
+    def _stays_confirmed(self, step_us: int, unread_us: int) -> bool:
+        is_small = abs(step_us) <= SMALL_STEP_US and unread_us <= UNREAD_US_MAX
+        return self.is_confirmed and is_small and self._is_shared is not None and self._is_shared()
 
     def raise_floor(self, floor_us: int) -> None:
         """Take note that timestamps up to this database time may have been used."""

@@ -170,7 +170,7 @@ def test_t8_small_steps_of_a_shared_clock_fail_no_statement_and_hide_no_commit(s
             assert (await reader.execute("SELECT v FROM t WHERE k = 1")).rows == [(count,)]
 
     world.run(write_and_read())
-    assert world.node(3).clock.time.step_count >= 3
+    assert world.node(3).clock_keeper.metrics()["txndb_clock_steps_total"] >= 3
 
 
 @pytest.mark.parametrize(("step_us", "is_trusted"), [(100_000, True), (100_001, False), (-100_001, False)])
@@ -193,6 +193,45 @@ def test_t8_small_steps_of_a_shared_clock_move_no_lease():
         set_all_clocks(world, count * 5_000)
         world.wait(0.05)
     assert [slot.replica.raft.term for slot in world.node(1).store.slots.values()] == terms
+
+
+def test_t8_small_step_of_one_clock_is_compared_with_the_others_at_once():
+    """Clones of a running virtual machine seem to be one host, but have their own clocks."""
+    world = pinned_world(0, error_us=0)
+    clock = world.node(3).clock
+    world.hosts[2].clock.jump(-90_000)
+    world.wait(0.08)
+    assert clock.contradicted
+
+
+def test_t8_frequent_small_steps_do_not_keep_a_node_from_noticing_that_its_clock_differs():
+    """The silent node makes each round of comparisons last longer than the interval between two steps."""
+    world = pinned_world(0, error_us=0)
+    world.pause(3)
+    world.wait(2.0)
+    for count in range(1, 9):
+        world.hosts[0].clock.jump(count * 5_000)
+        world.hosts[1].clock.jump(-count * 5_000)
+        world.wait(0.4)
+    assert world.node(2).clock.contradicted
+    for count in range(1, 9):
+        set_all_clocks(world, count * 5_000)
+        world.wait(0.4)
+    assert world.node(2).clock.within_bound()
+
+
+def test_t8_large_step_needs_a_vote_if_it_happens_while_a_small_one_is_logged(monkeypatch):
+    world = pinned_world(0, error_us=0)
+    node = world.node(3)
+    monkeypatch.setattr(node.env, "event", lambda text: set_all_clocks(world, HOUR_US))
+
+    async def is_trusted_after_steps():
+        set_all_clocks(world, 5_000)
+        node.clock.now()
+        node.clock.now()
+        return node.clock.within_bound()
+
+    assert not world.run(is_trusted_after_steps())
 
 
 @pytest.mark.parametrize("is_paused", [False, True], ids=["idle", "paused"])

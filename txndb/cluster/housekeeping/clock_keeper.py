@@ -5,6 +5,8 @@ After a start or a step, database time stands still and the node does not serve 
 1. Enough other machines agree with it (rule T8, `txndb.cluster.clocks.watch`).
 2. It has about reached its floor, the highest time that may have been used before. A cluster of one process does not
    wait for a floor that is over a minute ahead, but stores an offset for database time (rule T9).
+
+A small step needs no confirmation while all members are on one host (`txndb.clock.database_time`).
 """
 
 from __future__ import annotations
@@ -49,7 +51,7 @@ class ClockKeeper:
         self._has_run = False
         """Whether the clock has been confirmed at some time since this process started."""
         self._stepped = asyncio.Event()
-        node.clock.time.require_confirmation(self._on_step)
+        node.clock.time.require_confirmation(self._on_step, self._are_all_on_this_host)
 
     def adopt(self, identity: Identity, *, fresh: bool) -> None:
         """Set up the clock from the node's stored identity. `fresh` tells that the store has just been created."""
@@ -88,6 +90,11 @@ class ClockKeeper:
         self._node.env.event(
             f"the system clock was set {direction} by {problems.format_duration(abs(step_us))}"
         )
+        if time.is_confirmed:
+            # Clones of a virtual machine only seem to share a clock, so a small step is still compared at once.
+            if not self._comparing:
+                self._node.spawn(self._compare(), "clock watch")
+            return
         self._is_agreed = False
         self._stepped.set()
         if not self._is_confirming and not self._others() and not time.offset_us and self._is_usable():
@@ -172,11 +179,22 @@ class ClockKeeper:
     def _shared_host(self) -> str | None:
         return None if self._node.identity.left_host else self._node.options.host_id
 
+    def _are_all_on_this_host(self) -> bool:
+        """Return whether all members read this host's clock, even if each reports an error, as with `--clock fixed`."""
+        host_id = self._node.options.host_id
+        return self._shared_host() is not None or all(
+            member.host_id == host_id for member in self._others().values()
+        )
+
     def _states(self) -> list[RangeState]:
         states = (slot.replica.state for slot in self._node.store.slots.values())
         return [state for state in states if state is not None]
 
     # -- watching a clock that is in use -------------------------------------------------------------------
+
+    def on_tick(self) -> None:
+        """Look for a step, so that an idle node does not take two steps for one."""
+        self._node.clock.time.unconfirmed_us()
 
     def on_time(self) -> None:
         """Raise or lower the clock error bound if that is due, and compare clocks. Called about once a second."""
@@ -254,6 +272,6 @@ class ClockKeeper:
             "txndb_clock_trusted": clock.within_bound(),
             "txndb_clock_error_seconds": clock.source.error_us() / 1e6,
             "txndb_clock_bound_seconds": clock.error_bound_us / 1e6,
-            "txndb_clock_steps_total": clock.time.step_count,
+            "txndb_clock_steps_total": clock.time.step_count + clock.time.small_step_count,
             "txndb_clock_offset_seconds": clock.time.offset_us / 1e6,
         }
