@@ -4,8 +4,8 @@ A *step* is a jump of the wall clock against the monotonic clock. After a step, 
 database time stands still at its last reading until the owner calls `confirm`. A wrong clock therefore never reaches a
 timestamp.
 
-A *small* step of a clock that all members share leaves it confirmed. The other members would agree with the clock, and
-each of them finds the step itself and raises its own floor.
+The exception is a *small* step of a clock that all members share, which leaves it confirmed. The other members would
+agree with the clock, and each of them finds the step itself and raises its own floor.
 
 Invariants:
 
@@ -143,7 +143,7 @@ class DatabaseTime:
         self.floor_us = max(self.floor_us, floor_us)
 
     def confirm(self, step_count: int) -> None:
-        """Let the time run again, unless the clock was stepped since `step_count` was read."""
+        """Let the time run again, unless a step has needed confirmation since `step_count` was read."""
         self.unconfirmed_us()
         if step_count == self.step_count:
             self.is_confirmed = True

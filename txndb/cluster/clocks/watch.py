@@ -10,7 +10,8 @@ clocks differ by at most the sum of their errors. So if that interval lies outsi
 however slow the network is (rule T7).
 
 After a start or a step, the clock is used only once more machines agree with it than disagree, its own included. With
-three or more machines, another one must agree (rule T8).
+three or more machines, another one must agree (rule T8). After a small step of a shared clock, the node does not wait
+for this vote (`txndb.clock.database_time`).
 
 A running node that disagrees with more members than it agrees with, itself counted, *fences* itself: it stops serving
 until that changes. So the minority stops, and a node that reaches too few members to decide continues. A tie also
