@@ -5,9 +5,10 @@ from __future__ import annotations
 import time
 from typing import Final
 
+from txndb.errors.sqlstate import SqlState
 from txndb.shell.migrate.database import Database
 from txndb.shell.migrate.display import status_line
-from txndb.shell.migrate.errors import MigrationError
+from txndb.shell.migrate.errors import MigrationError, StatementError
 from txndb.sql.types.lsn import parse_lsn
 
 RELEASE_TIMEOUT_S: Final = 90.0
@@ -61,11 +62,24 @@ class Slot:
         return parse_lsn(position)
 
     def drop(self) -> None:
+        """Drop the slot once it has no reader.
+
+        A worker that was starting when its subscription was disabled can still claim the slot. Only the drop itself
+        can therefore show that the slot is free.
+        """
         cancel_unfinished = """SELECT pg_cancel_backend(active_pid) FROM pg_replication_slots
             WHERE slot_name = %s AND active AND confirmed_flush_lsn IS NULL"""
         self.database.rows(cancel_unfinished, self.name)
         deadline_s = time.monotonic() + RELEASE_TIMEOUT_S
-        while (is_active := self._is_active()) and time.monotonic() < deadline_s:
-            time.sleep(RELEASE_POLL_S)
-        if is_active is not None:
-            self.database.rows("SELECT pg_drop_replication_slot(%s)", self.name)
+        while (is_active := self._is_active()) is not None:
+            is_overdue = time.monotonic() >= deadline_s
+            if is_active and not is_overdue:
+                time.sleep(RELEASE_POLL_S)
+                continue
+            try:
+                self.database.rows("SELECT pg_drop_replication_slot(%s)", self.name)
+            except StatementError as error:
+                if is_overdue or error.sqlstate != SqlState.OBJECT_IN_USE:
+                    raise
+            else:
+                return
