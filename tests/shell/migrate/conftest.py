@@ -37,9 +37,14 @@ def servers(peer_url, peer_version, node, monkeypatch):
         _empty(f"{server}/postgres")
 
 
+def _drop_inactive_slots(url):
+    """Return whether no slot is left."""
+    sql(url, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE NOT active")
+    return not sql(url, "SELECT 1 FROM pg_replication_slots")
+
+
 def _empty(url):
-    wait_until(lambda: not sql(url, "SELECT 1 FROM pg_replication_slots WHERE active"))
-    sql(url, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots")
+    wait_until(lambda: _drop_inactive_slots(url))
     for (name,) in sql(url, DATABASES):
         sql(url, f"DROP DATABASE {name} WITH (FORCE)")
     for (name,) in sql(url, ROLES):

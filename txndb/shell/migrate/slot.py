@@ -79,6 +79,8 @@ class Slot:
             try:
                 self.database.rows("SELECT pg_drop_replication_slot(%s)", self.name)
             except StatementError as error:
+                if error.sqlstate == SqlState.UNDEFINED_OBJECT:  # Another session has just dropped it.
+                    return
                 if is_overdue or error.sqlstate != SqlState.OBJECT_IN_USE:
                     raise
             else:
