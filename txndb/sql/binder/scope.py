@@ -224,6 +224,8 @@ class BindContext:
         """The ids of the tables that the statement reads, including their partitions and children."""
         self.wait_policies: set[str] = set()
         """The wait policies of the statement's FOR UPDATE and similar clauses: BLOCK, NOWAIT or SKIP LOCKED."""
+        self.locks_permanent_table = False
+        """Whether one of those clauses applies to a table that is not temporary."""
         self.variables: Any = None
         """The variables of the enclosing routine, if there is one (`variables.Variables`)."""
         self.calls = False

@@ -136,7 +136,7 @@ def plan_statement(
         plan,
         locks=context.locking,
         writes_only_temporary=locking
-        and not bind_context.wait_policies
+        and not bind_context.locks_permanent_table
         and all(
             isinstance(root, Physical) or bind_context.catalog.is_temporary(root.table) for root in roots
         ),

@@ -731,7 +731,7 @@ class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     locks: bool = False
     """Whether the statement locks rows, and so is not read-only."""
     writes_only_temporary: bool = False
-    """Whether it changes only temporary tables and has no locking clause, as a read-only transaction requires."""
+    """Whether it changes and locks only temporary tables, as a read-only transaction requires."""
     as_of: ast.Expr | None = None
     calls: bool = False
     """Whether DML must run row by row, for example because of user-defined functions, triggers or inline subqueries.

@@ -69,6 +69,8 @@ def bind_locking(
         for scan in [scan for item in _from_items(clause, plan, scope) for scan in _scans_in(item)]:
             if not clause.of and any(scan.columns[0].id in ids for ids in queries.st.inlined_ctes):
                 continue
+            if not queries.st.catalog.is_temporary(scan.table):
+                queries.st.locks_permanent_table = True
             lock, policy = wanted.get(scan.columns[0].id, (scan.lock, scan.wait_policy))
             wanted[scan.columns[0].id] = (
                 max(lock, _STRENGTHS[clause.strength]),

@@ -72,23 +72,38 @@ def query_with_tail(
             offset = tail.value
         else:
             locking.append(tail.value)
-    if with_ties and not order_by:
+    query = ast.Query(body, tuple(with_ or ()), order_by, limit, offset, with_ties, tuple(locking), pos=pos)
+    if isinstance(body, ast.Query):
+        query = _merge_clauses(query, body)
+    if with_ties and not query.order_by:
         raise sql_error(SqlState.SYNTAX_ERROR, "WITH TIES cannot be specified without ORDER BY clause")
-    ctes = tuple(with_ or ())
-    # These clauses belong to the SELECT in the parentheses, so they may name its tables.
-    while (
-        (order_by or locking)
-        and isinstance(body, ast.Query)
-        and not _has_tail(body)
-        and not (ctes and body.with_)
+    return query
+
+
+def _merge_clauses(outer: ast.Query, inner: ast.Query) -> ast.Query:
+    """Add the clauses around a query in parentheses to that query, as PostgreSQL does.
+
+    So `(SELECT … LIMIT 1) ORDER BY a` sorts before it limits, and may sort by any column of its tables. PostgreSQL
+    refuses a clause that appears on both sides. Here the outer clauses then apply to the result of the inner query.
+    """
+    if (
+        isinstance(inner.body, ast.Query)
+        or (outer.with_ and inner.with_)
+        or (outer.order_by and inner.order_by)
+        or (outer.limit and inner.limit)
+        or (outer.offset and inner.offset)
     ):
-        ctes = ctes or body.with_
-        body = body.body
-    return ast.Query(body, ctes, order_by, limit, offset, with_ties, tuple(locking), pos=pos)
-
-
-def _has_tail(query: ast.Query) -> bool:
-    return bool(query.order_by or query.limit or query.offset or query.locking)
+        return outer
+    return ast.Query(
+        inner.body,
+        with_=outer.with_ or inner.with_,
+        order_by=outer.order_by or inner.order_by,
+        limit=outer.limit or inner.limit,
+        offset=outer.offset or inner.offset,
+        with_ties=outer.with_ties or inner.with_ties,
+        locking=inner.locking + outer.locking,
+        pos=outer.pos,
+    )
 
 
 def intersect(
