@@ -43,6 +43,8 @@ CASES = (
     ("transfer", 1),
     ("transfer", CLIENTS),
 )
+TPCC_ROUND_FACTOR = 4
+"""TPC-C's rounds are this many times as long, because its rare and costly transactions make short rounds uneven."""
 SHARE_AT_1_MS_MIN = 0.8
 """The goal for updates and transfers at an error of 1 ms, as a share of their throughput with a shared clock."""
 WAIT_AT_10_MS_MAX = 1.3
@@ -95,7 +97,8 @@ def measure(options: argparse.Namespace) -> Results | None:
                 for nodes in clusters:
                     execute(nodes[0].url, SPLIT)
             settle([node.info.pid for nodes in clusters for node in nodes], quiet_s=1, bound_s=15)
-            rates = rates_in_turns(workload, sides, clients, options.rounds, options.seconds)
+            seconds = options.seconds * (TPCC_ROUND_FACTOR if workload.is_tpcc else 1)
+            rates = rates_in_turns(workload, sides, clients, options.rounds, seconds)
             results[name, clients] = rates
             print(name, clients, [round(median(side)) for side in rates], file=sys.stderr, flush=True)
         for urls in sides:
