@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from tests.support.ranges.range_script import prepared_writes
 from tests.support.ranges.state import REPLICA, TERM, attempt, bootstrap_engine, entry, load, meta
-from txndb.encoding.keys import RANGE_LOCAL
+from txndb.encoding.keys import DATA, RANGE_LOCAL
 from txndb.errors import InternalError
 from txndb.primitives.ids import NodeId, RangeId, Timestamp
 from txndb.raft.types import KIND_CONFIG, KIND_NORMAL, Config, Entry
@@ -38,7 +38,7 @@ from txndb.sim.broken import without
 from txndb.storage import mvcc
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
-from txndb.storage.versioned import VersionedEngine
+from txndb.storage.versioned import DATA_END, VersionedEngine
 
 LETTERS = [bytes([letter]) for letter in b"bcdefgh"]
 
@@ -106,6 +106,16 @@ def keys_are_in_range(state: RangeState, command: Command) -> bool:
     return all(descriptor.contains(k) for k in named)
 
 
+def replaces_version(engine: VersionedEngine, candidate: Entry) -> bool:
+    """Return whether an entry would give a stored version another value.
+
+    Locks prevent that, because the next writer of a key commits at a later timestamp.
+    """
+    trial = VersionedEngine(MemoryEngine.from_image(image(engine)))
+    apply(load(trial), [candidate])
+    return any(trial.get(version) not in (None, stored) for version, stored in engine.iterate(DATA, DATA_END))
+
+
 def make_log(drawn: list[Command]) -> list[Entry]:
     """Build a Raft log from random commands, leaving out commands that no leader could have proposed."""
     engine = bootstrap_engine()
@@ -116,9 +126,23 @@ def make_log(drawn: list[Command]) -> list[Entry]:
         current = command.generation == state.descriptor.generation and command.term == TERM
         if current and (not keys_are_in_range(state, command) or not has_fresh_range_id(command, seen)):
             continue
-        entries.append(entry(len(entries), command))
-        apply(state, entries[-1:])
+        candidate = entry(len(entries), command)
+        if not replaces_version(engine, candidate):
+            entries.append(candidate)
+            apply(state, [candidate])
     return entries
+
+
+def test_random_log_never_commits_two_values_of_a_key_at_one_timestamp() -> None:
+    prepare = PrepareCommand(TERM, 1, meta(2), 1, b"b", [(b"b", b"")])
+    delete = OnePhaseCommand(TERM, 1, attempt(1), 1, b"b", [(b"b", None)])
+    for commit_ts, length in ((1, 2), (2, 3)):
+        decide = DecideCommand(TERM, 1, attempt(2), commit_ts, b"b", [b"b", b"b"])
+        entries = make_log([prepare, delete, decide])
+        engine = bootstrap_engine()
+        apply(load(engine), entries)
+        assert image(engine) == image(run_once(entries)[0])
+        assert len(entries) == length
 
 
 @settings(max_examples=60)
