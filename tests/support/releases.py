@@ -22,6 +22,7 @@ RELEASES = {
     18: "c42c6794",
     19: "228b27da",
     20: "ae3c2990",
+    21: "ccaa2a45",
 }
 """The Git commit that stands for each earlier release, by that release's cluster version."""
 LAST_RELEASE = RELEASES[max(RELEASES)]

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Final
 
-RELEASE: Final = "0.21.0"
+RELEASE: Final = "0.22.0"
 """The version of this program. Its minor number is `BINARY_VERSION`."""
-BINARY_VERSION: Final = 21
+BINARY_VERSION: Final = 22
 """The newest cluster version that this program understands. Each release that adds a format or a message raises it."""
 
 
