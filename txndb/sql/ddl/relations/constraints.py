@@ -11,9 +11,7 @@ from txndb.sql.catalog.dependencies import Address, Part
 from txndb.sql.catalog.descriptors import (
     CheckDesc,
     ForeignKeyDesc,
-    IndexDesc,
     TableDesc,
-    is_rowid,
     table_fields,
 )
 from txndb.sql.catalog.inheritance import table_of
@@ -21,8 +19,7 @@ from txndb.sql.catalog.not_nulls import not_null_column, with_stored_not_nulls
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.expressions.definitions import define_check, unlocated, value_binder
-from txndb.sql.ddl.expressions.virtual_columns import refuse_virtual
-from txndb.sql.ddl.index_data.backfill import backfill_index, each_row, rewrite_table
+from txndb.sql.ddl.index_data.backfill import each_row
 from txndb.sql.ddl.index_data.index_columns import row_codegen
 from txndb.sql.ddl.integrity.foreign_keys import DEFERRALS, add_foreign_key, test_rows
 from txndb.sql.ddl.integrity.not_nulls import (
@@ -30,23 +27,17 @@ from txndb.sql.ddl.integrity.not_nulls import (
     rename_not_null,
     with_not_null_changed,
 )
-from txndb.sql.ddl.lookup import column_of
 from txndb.sql.ddl.relations.create import (
     check_columns,
     check_name,
-    choose_name,
     constraint_name,
-    key_index,
-    numbered_apart,
     refuse_constraint_name,
-    refuse_forms,
-    second_primary_key,
 )
 from txndb.sql.ddl.relations.exclusions import add_exclusion, add_temporal_key
+from txndb.sql.ddl.relations.unique_keys import add_primary_key, add_unique, key_column_names
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
-from txndb.sql.statistics.summary import Rekeyed
 from txndb.txn.api import ReadView
 
 # --- ADD
@@ -54,16 +45,14 @@ from txndb.txn.api import ReadView
 
 async def add_constraint(c: DdlContext, table: TableDesc, action: ast.AddConstraint) -> TableDesc:
     if isinstance(action.constraint, ast.PrimaryKey):
-        check_fit_for_primary_key(table, action.constraint.columns)
+        check_fit_for_primary_key(table, key_column_names(c, table, action.constraint))
     match action.constraint:
         case ast.PrimaryKey(has_period=True) | ast.Unique(has_period=True) as node:
             return await add_temporal_key(c, table, node)
         case ast.PrimaryKey() as node:
-            refuse_forms(c, node)
-            return await _add_primary_key(c, table, node)
+            return await add_primary_key(c, table, node)
         case ast.Unique() as node:
-            refuse_forms(c, node)
-            return await _add_unique(c, table, node)
+            return await add_unique(c, table, node)
         case ast.Exclude() as node:
             return await add_exclusion(c, table, node)
         case ast.Check() as node:
@@ -72,133 +61,6 @@ async def add_constraint(c: DdlContext, table: TableDesc, action: ast.AddConstra
             name = constraint_name(table, node.name, [table.name, *node.columns], "fkey")
             return await add_foreign_key(c, table, node, name, await c.new_oid())
     raise FeatureNotSupportedError("this constraint is not supported", position=action.pos)
-
-
-def _key_positions(table: TableDesc, node: ast.PrimaryKey | ast.Unique) -> tuple[int, ...]:
-    positions: list[int] = []
-    for name in node.columns:
-        column = column_of(table, name)
-        if column.position in positions:
-            kind = "primary key" if isinstance(node, ast.PrimaryKey) else "unique"
-            raise sql_error(
-                SqlState.DUPLICATE_COLUMN,
-                f'column "{name}" appears twice in {kind} constraint',
-                position=node.pos,
-            )
-        positions.append(column.position)
-    refuse_virtual(map(table.column_at, positions), "keys")
-    return tuple(positions)
-
-
-def _included(table: TableDesc, node: ast.PrimaryKey | ast.Unique) -> tuple[int, ...]:
-    columns = [column_of(table, name) for name in node.include]
-    refuse_virtual(columns, "keys")
-    return tuple(column.position for column in columns)
-
-
-def _key_name(c: DdlContext, table: TableDesc, given: str | None, parts: list[str], suffix: str) -> str:
-    """Return the name for a new PRIMARY KEY or UNIQUE constraint: `given`, or else a generated one.
-
-    No relation in the schema, and no other constraint of the table, may have that name.
-    """
-    if given is None:
-        return choose_name(c, table.schema_id, parts, suffix, table.constraint_names)
-    c.check_name_free(table.schema_id, given)
-    refuse_constraint_name(table, given)
-    return given
-
-
-def _given_index(c: DdlContext, table: TableDesc, node: ast.PrimaryKey | ast.Unique) -> IndexDesc:
-    """Return the index that USING INDEX names, renamed to the constraint's name."""
-    found = next((index for index in table.indexes if index.name == node.using_index), None)
-    if found is None:
-        known = c.catalog.index(c.info.database_id, node.using_index or "", table.schema_id)
-        if known is None:
-            raise sql_error(
-                SqlState.UNDEFINED_OBJECT, f'index "{node.using_index}" does not exist', position=node.pos
-            )
-        if known[0].id != table.id:
-            message = f'index "{node.using_index}" does not belong to table "{table.name}"'
-            raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, message, position=node.pos)
-        found = known[1]
-    if found.constraint:
-        message = f'index "{found.name}" is already associated with a constraint'
-        raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, message, position=node.pos)
-    if not found.valid:
-        raise sql_error(
-            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, f'index "{found.name}" is not valid', position=node.pos
-        )
-    detail = "Cannot create a primary key or unique constraint using such an index."
-    if not found.unique:
-        raise sql_error(
-            SqlState.WRONG_OBJECT_TYPE,
-            f'"{found.name}" is not a unique index',
-            detail=detail,
-            position=node.pos,
-        )
-    if found.where >= 0 or any(table.column_at(position).hidden for position in found.columns):
-        what = "is a partial index" if found.where >= 0 else "contains expressions"
-        raise sql_error(
-            SqlState.WRONG_OBJECT_TYPE, f'index "{found.name}" {what}', detail=detail, position=node.pos
-        )
-    if any(found.descending):
-        message = f'index "{found.name}" column number 1 does not have default sorting behavior'
-        raise sql_error(SqlState.WRONG_OBJECT_TYPE, message, detail=detail, position=node.pos)
-    if node.name is not None and node.name != found.name:
-        c.check_name_free(table.schema_id, node.name)
-        c.note(f'ALTER TABLE / ADD CONSTRAINT USING INDEX will rename index "{found.name}" to "{node.name}"')
-    name = node.name or found.name
-    refuse_constraint_name(table, name)
-    return replace(found, name=name, constraint=True)
-
-
-async def _add_primary_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey) -> TableDesc:
-    """Run ADD PRIMARY KEY by rewriting the table under the new key.
-
-    The secondary indexes are rebuilt too, because their entries contain the primary key.
-    """
-    if table.declared_primary_key is not None:
-        raise second_primary_key(table.name, node.pos)
-    indexes = table.indexes
-    if node.using_index is not None:
-        given = _given_index(c, table, node)
-        positions = given.columns
-        name = given.name
-        indexes = tuple(index for index in indexes if index.id != given.id)
-    else:
-        positions = _key_positions(table, node)
-        name = _key_name(c, table, node.name, [table.name], "pkey")
-    primary = replace(key_index(c, 0, name, positions, node), include=_included(table, node))
-    if node.using_index is not None:
-        primary = replace(
-            primary, id=given.id, object_id=given.object_id, recorded=given.recorded, buckets=given.buckets
-        )
-    columns = tuple(
-        replace(col, not_null=True) if col.position in positions else col
-        for col in table.columns
-        if not is_rowid(col)
-    )
-    changed = replace(table, columns=columns, primary=primary, has_primary_key=True, indexes=indexes)
-    changed = await c.with_new_index_ids(changed)
-    index_size = await rewrite_table(c, table, changed)
-    # Rebuilt indexes and new buckets have to be measured, so those tables are analyzed again.
-    if c.info.running is not None and not (changed.indexes or primary.buckets):
-        c.info.running.add_table_event(table.id, Rekeyed(table.primary.id, changed.primary.id, index_size))
-    return changed
-
-
-async def _add_unique(c: DdlContext, table: TableDesc, node: ast.Unique) -> TableDesc:
-    if node.using_index is not None:
-        return table.with_index(_given_index(c, table, node))
-    positions = _key_positions(table, node)
-    name = _key_name(
-        c, table, node.name, [table.name, *numbered_apart([*node.columns, *node.include])], "key"
-    )
-    index = replace(
-        key_index(c, await c.new_storage_id(), name, positions, node), include=_included(table, node)
-    )
-    await backfill_index(c, table, index)
-    return replace(table, indexes=(*table.indexes, index))
 
 
 async def _add_check(c: DdlContext, table: TableDesc, node: ast.Check) -> TableDesc:

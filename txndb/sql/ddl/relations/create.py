@@ -548,14 +548,14 @@ def key_index(
 ) -> IndexDesc:
     """Build the index of a PRIMARY KEY or UNIQUE constraint."""
     made = IndexDesc(index_id, name, positions, (False,) * len(positions), True, True)
-    if isinstance(node, ast.Unique) and (node.deferral or not node.nulls_distinct):
-        made = replace(
-            made,
-            unique=not node.deferral,
-            nulls_distinct=node.nulls_distinct,
-            deferral=DEFERRALS[node.deferral],
-        )
-    return with_storage(c, made, node.storage)
+    if isinstance(node, ast.Unique):
+        made = replace(made, nulls_distinct=node.nulls_distinct)
+    return with_storage(c, with_deferral(made, node.deferral), node.storage)
+
+
+def with_deferral(index: IndexDesc, deferral: str) -> IndexDesc:
+    """Apply a constraint's DEFERRABLE clause to its unique index, which may then hold duplicates until the check."""
+    return replace(index, unique=not deferral, deferral=DEFERRALS[deferral])
 
 
 def _key(table: _TableBuilder, node: ast.PrimaryKey | ast.Unique) -> None:

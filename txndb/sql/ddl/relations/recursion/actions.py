@@ -37,6 +37,7 @@ from txndb.sql.ddl.partitioning.merge_attributes import (
     note_merged,
 )
 from txndb.sql.ddl.relations.create import SERIAL
+from txndb.sql.ddl.relations.unique_keys import key_column_names
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import EnableTrigger
 from txndb.sql.types.core import type_by_oid
@@ -284,8 +285,9 @@ class AlterRecursion:
         if table.strategy and isinstance(node, ast.PrimaryKey | ast.Unique) and node.using_index:
             raise FeatureNotSupportedError("USING INDEX is not supported on partitioned tables")
         if isinstance(node, ast.PrimaryKey):
-            check_fit_for_primary_key(table, node.columns)
-            for name in node.columns:
+            names = key_column_names(self._c, table, node)
+            check_fit_for_primary_key(table, names)
+            for name in names:
                 await self._set_not_null(
                     self._c.current(table), ast.SetNotNull(name, not_null=True, origin="IMPLIED")
                 )
