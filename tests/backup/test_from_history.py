@@ -106,7 +106,7 @@ def test_objects_that_were_renamed_meanwhile_are_not_created_again(one):
     one.execute("DROP TABLE book CASCADE")
     one.execute("ALTER ROLE r RENAME TO s; ALTER TYPE e RENAME TO f; ALTER TABLE shelf RENAME TO rack")
     one.execute(undo(one, "book"))
-    assert '"v" referred to table "book"' in str(one.notices[-1])
+    assert rows(one, "TABLE v") == [(1, None)]
     owner = "SELECT pg_typeof(e)::text, tableowner FROM book, pg_tables WHERE tablename = 'book'"
     assert rows(one, owner) == [("f", "s")]
     assert code(one, "DROP TABLE rack") == "2BP01"

@@ -3,6 +3,9 @@
 import re
 from pathlib import Path
 
+import pytest
+
+import txndb
 from tests.support.backup.databases import code, rows
 from tests.support.backup.databases import one as one
 
@@ -10,8 +13,12 @@ GUIDE = Path(__file__).parents[2] / "docs/guides/recovery.md"
 TIME = re.compile(r"(?<=AS OF SYSTEM TIME ')[^']+")
 SHOP = """
     CREATE TABLE customers (id int PRIMARY KEY); INSERT INTO customers VALUES (1);
-    CREATE TABLE orders (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, customer int REFERENCES customers);
-    INSERT INTO orders (customer) VALUES (1), (1)"""
+    CREATE TABLE orders (
+        id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, customer int REFERENCES customers,
+        net int, gross int GENERATED ALWAYS AS (net * 2) STORED
+    );
+    CREATE TABLE parcels (id int PRIMARY KEY, order_id int REFERENCES orders ON DELETE SET NULL);
+    INSERT INTO orders (customer, net) VALUES (1, 5), (1, 6); INSERT INTO parcels VALUES (1, 1), (2, 1), (3, NULL)"""
 
 
 def recipe(number, title):
@@ -22,19 +29,35 @@ def recipe(number, title):
 
 def test_the_recipe_for_a_wrong_delete(one):
     one.execute(SHOP)
-    [(before,)] = rows(one, "SELECT clock_timestamp()::text")
-    count, insert = (TIME.sub(before, sql) for sql in recipe(1, "A wrong DELETE"))
+    find, insert, list_keys, relink = recipe(1, "A wrong DELETE")
+    [(before,)] = rows(one, "SELECT clock_timestamp()")
     one.execute("DELETE FROM orders WHERE id = 1; UPDATE orders SET customer = NULL")
-    assert rows(one, count) == [(2,)]
-    one.execute(insert)
-    assert rows(one, "TABLE orders") == [(1, 1), (2, None)]
+    one.execute("UPDATE parcels SET order_id = 2 WHERE id = 2")
+    [(time, count)] = rows(one, TIME.sub(str(before), find))
+    assert time < before and count == 2
+    one.execute(TIME.sub(str(before), insert))
+    assert rows(one, "TABLE orders") == [(1, 1, 5, 10), (2, None, 6, 12)]
+    assert rows(one, list_keys) == [
+        ("parcels", "FOREIGN KEY (order_id) REFERENCES orders(id) ON DELETE SET NULL")
+    ]
+    one.execute(TIME.sub(str(before), relink))
+    assert rows(one, "TABLE parcels") == [(1, 1), (2, 2), (3, None)]
+
+
+def test_other_spellings_of_a_time_work_or_get_a_hint(one):
+    assert rows(one, "SELECT 1 AS OF SYSTEM TIME '1 microsecond ago'") == [(1,)]
+    for time in ("now() - interval '10 seconds'", "'10 minutes'"):
+        with pytest.raises(txndb.Error) as raised:
+            one.execute(f"SELECT 1 AS OF SYSTEM TIME {time}")
+        assert "'-10m'" in raised.value.hint
 
 
 def test_the_recipe_for_a_wrong_drop(one):
     one.execute(SHOP)
-    one.execute("DROP TABLE orders")
+    one.execute("DROP TABLE orders CASCADE")
     find, restore = recipe(2, "A wrong DROP")
     [(*_, restore_time)] = rows(one, find)
     one.execute(TIME.sub(restore_time, restore))
-    assert rows(one, "TABLE orders") == [(1, 1), (2, 1)]
+    assert rows(one, "TABLE orders") == [(1, 1, 5, 10), (2, 1, 6, 12)]
+    assert code(one, "INSERT INTO parcels VALUES (4, 9)") == "23503"
     assert code(one, "DELETE FROM customers") == "23503"

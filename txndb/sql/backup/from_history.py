@@ -1,7 +1,8 @@
 """RESTORE without a backup: it brings back tables or databases from the old versions that the cluster still keeps.
 
 The objects are selected and created as for a backup, and their rows are copied from a snapshot as for a template. All
-of it is one transaction. A table that still exists, but is empty, is refilled instead (`refill`).
+of it is one transaction. A table that still exists, but is empty, is refilled instead (`refill`). What other
+objects lost with a dropped table comes back last (`lost_dependents`).
 
 Unlike a backup, the history is open to roles other than superusers. They may bring back only what they owned both at
 the chosen time and last, and only where they may create it (rule S5).
@@ -10,10 +11,15 @@ the chosen time and last, and only where they may create it (rule S5).
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import partial
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.backup import refill
+from txndb.sql.backup.changed_functions import follow_changed_domains
+from txndb.sql.backup.dependent_statements import statement_to_join
+from txndb.sql.backup.in_database import run_in_database
+from txndb.sql.backup.lost_dependents import read_past_catalog, restore_dependents, run_statements
 from txndb.sql.backup.request import RestoreRequest
 from txndb.sql.backup.restore import assign_ids, moved_indexes, publish_objects
 from txndb.sql.backup.selection import Selection
@@ -30,17 +36,15 @@ from txndb.sql.catalog.descriptors import (
     RoleDesc,
     SchemaDesc,
     SearchDesc,
-    SequenceDesc,
     SubscriptionDesc,
     TableDesc,
     TablespaceDesc,
 )
 from txndb.sql.catalog.history import descriptor_versions
+from txndb.sql.catalog.inheritance import children_of, hierarchy_of
 from txndb.sql.catalog.large_objects import LargeObjectStore
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.store import read_version
 from txndb.sql.catalog.temporary import temporary_schema_of
-from txndb.sql.ddl.compat import load_resolved
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.privileges import must_allow_results
 from txndb.sql.ddl.relations.sequences import sequence_state
@@ -50,9 +54,7 @@ from txndb.txn.api import Snapshot
 async def restore_from_history(c: DdlContext, request: RestoreRequest, view: Snapshot) -> dict[int, int]:
     """Restore objects as they are in `view`. Return the new id of each that was created, by its old id."""
     before = c.catalog
-    whole = (
-        await load_resolved(c.virtual, view, await read_version(view), c.concurrency.committed)
-    ).tracking(None)
+    whole = await read_past_catalog(c, view)
     temporary = {one.id for one in whole.descriptors.values() if temporary_schema_of(whole, one)}
     past = whole.with_changes((), temporary)
     emptied = _surviving_tables(c, request, past)
@@ -75,29 +77,66 @@ async def restore_from_history(c: DdlContext, request: RestoreRequest, view: Sna
     for table in emptied:
         await refill.insert_old_rows(c, keeper, past, table)
     ids = await publish_objects(c, selection, ids, counters)
+    await _attach_to_refilled(c, past, emptied, ids)
+    await follow_changed_domains(c, past, emptied)
     for table in emptied:
         await refill.validate_foreign_keys(c, c.current(table))
         await refill.advance_sequences(c, keeper, past, table)
     must_allow_results(c, before)
-    _warn_of_lost_links(c, selection)
-    return {old_id: ids[old_id] for old_id in selection.made}
+    new_ids = {old_id: ids[old_id] for old_id in selection.made}
+    dropped = [table for table in selection.single_tables if selection.survivor(table) is None]
+    is_copy = bool(request.new_table_name) or any(ids[one.database_id] != one.database_id for one in dropped)
+    await restore_dependents(c, view, new_ids, dropped, is_copy=is_copy)
+    return new_ids
 
 
 def _surviving_tables(c: DdlContext, request: RestoreRequest, past: Catalog) -> list[TableDesc]:
-    """Return the requested tables that still exist in the session's database, under the names that they would get."""
+    """Return the requested tables that still exist in the session's database, and are therefore refilled.
+
+    A table that the statement names must still have that name, or else it is created again with all its partitions and
+    children. These are found by id, whatever their names and schemas are now.
+    """
     if (
         request.target.kind != "TABLE"
         or request.new_table_name
         or request.into_db not in ("", c.info.database)
     ):
         return []
-    return [
-        was
-        for was in request.tables(past, None)
-        if (now := c.catalog.table(c.info.database_id, was.name, was.schema_id))
-        and now.id == was.id
-        and not now.query
-    ]
+    requested = {table.id: table for table in request.tables(past, None)}
+    survivors: dict[int, TableDesc] = {}
+    for root in requested.values():
+        now = c.catalog.table(c.info.database_id, root.name, root.schema_id)
+        if now and now.id == root.id and not now.query and requested.keys().isdisjoint(root.parent_ids):
+            survivors |= {member.id: member for member in _surviving_members(c, past, root)}
+    return list(survivors.values())
+
+
+def _surviving_members(c: DdlContext, past: Catalog, root: TableDesc) -> list[TableDesc]:
+    """Return a table and those of its earlier partitions or children that still exist, all as they were.
+
+    Raise 55000 if one of them has left the table, which would therefore not get all its rows back.
+    """
+    present_ids = {member.id for member in hierarchy_of(c.catalog, c.current(root))}
+    members = [member for member in hierarchy_of(past, root) if c.catalog.by_id(member.id)]
+    for member in members:
+        if member.id not in present_ids:
+            raise sql_error(
+                SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+                f'table "{c.current(member).name}" is no longer a partition or child of "{root.name}"',
+                hint=f"Attach it again, or restore \"{root.name}\" WITH new_table_name = '…'.",
+            )
+    return members
+
+
+async def _attach_to_refilled(
+    c: DdlContext, past: Catalog, emptied: list[TableDesc], ids: dict[int, int]
+) -> None:
+    """Give refilled tables their dropped partitions and children back, or raise if one no longer fits."""
+    for parent in emptied:
+        for child in children_of(past, parent):
+            if c.catalog.by_id(child.id) is None:
+                sql = statement_to_join(c.catalog, c.env, ids[child.id], parent.id, child.bound)
+                await run_in_database(c, parent.database_id, partial(run_statements, c, [sql]))
 
 
 async def _check_sources(
@@ -163,20 +202,3 @@ def _check_destinations(c: DdlContext, selection: Selection) -> None:
             existing = c.catalog.by_id(selection.id_here(old_id))
             if isinstance(existing, DatabaseDesc | SchemaDesc | FunctionDesc | TablespaceDesc):
                 checker.must_have(existing, privilege)
-
-
-def _warn_of_lost_links(c: DdlContext, selection: Selection) -> None:
-    """Name what went with a dropped table, but belonged to other objects and does not come back."""
-    past = selection.source
-    for table in map(past.by_id, selection.made):
-        if not isinstance(table, TableDesc) or selection.survivor(table) is not None:
-            continue
-        for parent_id in table.parent_ids:
-            if parent_id not in selection.made:
-                c.warn(f'table "{table.name}" is no longer attached to "{past.descriptors[parent_id].name}"')
-        users = {user.id: user for user in (*past.dependents(table.id), *past.referencing(table.id))}
-        for user in users.values():
-            if user.id not in (*selection.made, *table.parent_ids) and not isinstance(
-                user, RoleDesc | SequenceDesc
-            ):
-                c.warn(f'"{user.name}" referred to table "{table.name}", and that is not restored')

@@ -19,7 +19,7 @@ from txndb.sql.binder.query.computed_rows import ComputedRows
 from txndb.sql.catalog.descriptors import ColumnDesc, SequenceDesc, TableDesc, column_type
 from txndb.sql.catalog.past_types import is_same_domain, keeps_its_values
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.context import DdlContext, DdlNotice
 from txndb.sql.ddl.index_data.backfill import each_row
 from txndb.sql.ddl.integrity import foreign_keys
 from txndb.sql.ddl.relations.sequences import renew_sequences, sequence_state
@@ -51,6 +51,7 @@ async def insert_old_rows(c: DdlContext, keeper: SnapshotKeeper, past: Catalog, 
     columns = _surviving_columns(c, past, was)
     if was.strategy:
         return
+    _warn_of_dropped_columns(c, was)
     with closing(RowStore(c.x.lasting_account())) as store:
 
         async def keep(rows: list[Row]) -> None:
@@ -85,6 +86,17 @@ def _surviving_columns(c: DdlContext, past: Catalog, was: TableDesc) -> list[Col
             raise sql_error(SqlState.DATATYPE_MISMATCH, message, hint=_BESIDE)
         columns.append(replace(column, typmod=old.typmod))
     return columns
+
+
+def _warn_of_dropped_columns(c: DdlContext, was: TableDesc) -> None:
+    table = c.current(was)
+    positions = {column.position for column in table.columns if not column.hidden}
+    for column in was.columns:
+        if not column.hidden and column.position not in positions:
+            message = (
+                f'column "{column.name}" of table "{table.name}" has been dropped since, and is not restored'
+            )
+            c.notices.append(DdlNotice("WARNING", SqlState.WARNING, message, _BESIDE))
 
 
 def _for_old_rows(c: DdlContext, past: Catalog, was: TableDesc) -> TableDesc:

@@ -18,6 +18,7 @@ from txndb.encoding.locations import IndexLocation
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.backup.archive import CATALOG_INDEX, Archive, Manifest, decode_page
+from txndb.sql.backup.changed_functions import follow_changed_functions
 from txndb.sql.backup.configuration import Configuration
 from txndb.sql.backup.outer_keys import validate_outer_keys
 from txndb.sql.backup.selection import Selection
@@ -170,6 +171,7 @@ async def publish_objects(
             await _check_collated_keys(c, restored)
     await renumber_columns(c, selection, ids)
     await renumber_large_objects(c.txn, selection, ids)
+    await follow_changed_functions(c, selection.source, ids, selection.single_tables)
     await validate_outer_keys(c, selection, ids)
     store_changes(c, before)
     # Partitions may have been restored without their parents.

@@ -74,6 +74,8 @@ class Selection:
         """The existing descriptors that the restore changes."""
         self.outer_keys: list[tuple[int, str]] = []
         """The foreign keys to existing tables, each as its table's old id and its name. They must be validated."""
+        self.single_tables: list[TableDesc] = []
+        """The tables that are restored without their database, as they are in `source`."""
 
     def survivor(self, old: D) -> D | None:
         """Return the present state of an object from the cluster's own history, if it still exists."""
@@ -226,6 +228,7 @@ class Selection:
                 )
         self.standing[tables[0].database_id] = into.id
         self._add_tablespaces(tables)
+        self.single_tables = tables
         chosen = {table.id for table in tables}
         tables = [self._detached(table, chosen) for table in tables]
         sequences = [

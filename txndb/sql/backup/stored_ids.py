@@ -16,13 +16,12 @@ from msgspec.structs import replace
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
+from txndb.sql.backup.in_database import attempt_in_database
 from txndb.sql.backup.selection import Selection
-from txndb.sql.bridge import wait
 from txndb.sql.catalog.definitions import renumbered_oid
 from txndb.sql.catalog.descriptors import (
     FIRST_USER_ID,
     ColumnDesc,
-    DatabaseDesc,
     IndexDesc,
     TableDesc,
 )
@@ -165,22 +164,11 @@ def _outdated_indexes(table: TableDesc) -> list[IndexDesc]:
 
 async def _rebuild(c: DdlContext, table: TableDesc, name: str) -> None:
     """Build an index in its table's database. If that fails, it stays invalid, because the rows matter more."""
-    database = c.catalog.descriptors[table.database_id]
-    assert isinstance(database, DatabaseDesc)
     chosen = [index for index in table.indexes if index.name == name]
-    routines = routines_of(c.env)
-    call_stack = routines.call_stack
-    before = c.catalog
-
-    async def build() -> None:
-        with call_stack.visiting(before, database):
-            error = call_stack.attempt(lambda: wait(rebuild_indexes(c, table, chosen)), lambda _: True)
-        if error is not None:
-            c.catalog = before
-            message = f'index "{name}" of database "{database.name}" could not be rebuilt, and is invalid'
-            hint = "Remove the cause, and run REINDEX."
-            call_stack.notice(
-                "WARNING", sql_error(SqlState.WARNING, message, detail=error.message, hint=hint)
-            )
-
-    await routines.entered(c.x, build, None)
+    build = partial(rebuild_indexes, c, table, chosen)
+    if error := await attempt_in_database(c, table.database_id, build, lambda _: True):
+        database = c.catalog.descriptors[table.database_id]
+        message = f'index "{name}" of database "{database.name}" could not be rebuilt, and is invalid'
+        hint = "Remove the cause, and run REINDEX."
+        warning = sql_error(SqlState.WARNING, message, detail=error.message, hint=hint)
+        routines_of(c.env).call_stack.notice("WARNING", warning)

@@ -40,15 +40,15 @@ from txndb.sql.ddl.partitioning.attach import without_child
 from txndb.sql.functions.extensions import EXTENSIONS
 
 
-def _key_of(part: Any) -> object:
+def key_of(part: Any) -> object:
     if isinstance(part, ColumnDesc):
         return part.position
     return part.name if isinstance(part, CheckDesc) else part.id
 
 
-def _part_at(catalog: Catalog, address: Address) -> Any:
+def part_at(catalog: Catalog, address: Address) -> Any:
     parts = getattr(catalog.descriptors[address.object_id], PARTS[address.part].field)
-    return next(part for part in parts if _key_of(part) == address.key)
+    return next(part for part in parts if key_of(part) == address.key)
 
 
 def describe(c: DdlContext, address: Address) -> str:
@@ -62,7 +62,7 @@ def describe(c: DdlContext, address: Address) -> str:
         whole = f"{found.KIND.name} {found.name}"
     if address.part not in PARTS:
         return whole
-    part = _part_at(c.catalog, address)
+    part = part_at(c.catalog, address)
     if isinstance(part, PublishedTable | PublishedSchema):
         object_id = part.table_id if isinstance(part, PublishedTable) else part.schema_id
         return PARTS[address.part].description.format(describe(c, Address(object_id)), whole)
@@ -100,14 +100,12 @@ def edges_to(c: DdlContext, address: Address) -> Iterator[Edge]:
             yield from (Edge(Address(t.id, "foreign key", key.id), address) for t, key in referring(c, above))
 
 
-async def drop_objects(c: DdlContext, addresses: Sequence[Address], *, cascade: bool) -> None:
-    """Drop objects, or parts of objects such as columns, together with everything that depends on them.
+def causes_of(c: DdlContext, addresses: Sequence[Address]) -> dict[Address, Address | None]:
+    """Return these objects or parts, and all that depends on them.
 
-    Automatic dependents, such as an index on a dropped column, are always dropped. Without `cascade`, any other
-    dependent raises 2BP01.
+    Each maps to the object whose drop cascades to it, or to None if it is dropped even without CASCADE.
     """
     causes: dict[Address, Address | None] = dict.fromkeys(addresses)
-    """For each dependent, the object whose drop cascades to it, or None if it is dropped even without CASCADE."""
     queue = list(causes)
     for address in queue:
         for source, _, automatic in edges_to(c, address):
@@ -115,12 +113,22 @@ async def drop_objects(c: DdlContext, addresses: Sequence[Address], *, cascade: 
             if source not in causes:
                 queue.append(source)
             causes[source] = None if automatic else causes.get(source, address)
-    doomed = [address for address in queue if not (address.part and Address(address.object_id) in causes)]
+    return causes
+
+
+async def drop_objects(c: DdlContext, addresses: Sequence[Address], *, cascade: bool) -> None:
+    """Drop objects, or parts of objects such as columns, together with everything that depends on them.
+
+    Automatic dependents, such as an index on a dropped column, are always dropped. Without `cascade`, any other
+    dependent raises 2BP01.
+    """
+    causes = causes_of(c, addresses)
+    doomed = [address for address in causes if not (address.part and Address(address.object_id) in causes)]
     reported = [
         (describe(c, address), cause)
         for address in doomed
         if (cause := causes[address])
-        and not (address.part == "foreign key" and _part_at(c.catalog, address).parent_id)
+        and not (address.part == "foreign key" and part_at(c.catalog, address).parent_id)
     ]
     if reported and not cascade:
         what = f"{describe(c, addresses[0])} because other objects depend on it"
@@ -170,7 +178,7 @@ def _remove_object(c: DdlContext, found: Descriptor) -> None:
 
 
 async def _without_part(c: DdlContext, owner: Any, address: Address) -> Any:
-    part = _part_at(c.catalog, address)
+    part = part_at(c.catalog, address)
     field = PARTS[address.part].field
     match address.part:
         case "index" if part is owner.primary:
@@ -199,7 +207,7 @@ def check_type_change(c: DdlContext, owner: TableDesc | TypeDesc, position: int)
             user = (
                 "by a function or procedure" if is_function else users.get(source.part, "by another object")
             )
-            detail = f'{describe(c, source)} depends on column "{_part_at(c.catalog, column).name}"'
+            detail = f'{describe(c, source)} depends on column "{part_at(c.catalog, column).name}"'
             raise sql_error(
                 SqlState.FEATURE_NOT_SUPPORTED, f"cannot alter type of a column used {user}", detail=detail
             )

@@ -106,10 +106,15 @@ async def _action(kv: KV, version: DescriptorVersion, until: Timestamp, names: _
     )
 
 
+def restore_time(timestamp: Timestamp, offset_us: int) -> str:
+    """Return a timestamp as text for AS OF SYSTEM TIME. `offset_us` is the offset of database time (rule T9)."""
+    moment = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=physical_us(timestamp) - offset_us)
+    return f"{moment:%Y-%m-%d %H:%M:%S.%f}+00"
+
+
 def _row(action: str, lost: TableDesc | DatabaseDesc, until: Timestamp, names: _Names, offset_us: int) -> Row:
     before = Timestamp(until - 1)
-    moment = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=physical_us(before) - offset_us)
-    restore_time = f"{moment:%Y-%m-%d %H:%M:%S.%f}+00"
+    time = restore_time(before, offset_us)
     path: list[str | None] = [lost.name, None, None]
     if isinstance(lost, TableDesc):
         path = [names.at(lost.database_id, before), names.at(lost.schema_id, before), lost.name]
@@ -119,6 +124,6 @@ def _row(action: str, lost: TableDesc | DatabaseDesc, until: Timestamp, names: _
         *path,
         names.at(lost.owner_id, before) or None,
         physical_us(until) - offset_us - UNIX_EPOCH_US,
-        restore_time,
-        f"RESTORE {target} AS OF SYSTEM TIME '{restore_time}'",
+        time,
+        f"RESTORE {target} AS OF SYSTEM TIME '{time}'",
     )

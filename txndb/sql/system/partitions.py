@@ -90,8 +90,11 @@ def bound_definition(env: EvalContext, oid: int) -> str | None:
     table = by_oid(session_of(env), oid)
     if not isinstance(table, TableDesc) or table.bound is None:
         return None
-    bound = table.bound
     (parent,) = parents_of(session_of(env).catalog, table)
+    return bound_sql(env, parent, table.bound)
+
+
+def bound_sql(env: EvalContext, parent: TableDesc, bound: PartitionBound) -> str:
     values, upper = (", ".join(_literals(env, parent, some)) for some in (bound.values, bound.upper))
     if bound.modulus:
         return f"FOR VALUES WITH (modulus {bound.modulus}, remainder {bound.remainder})"

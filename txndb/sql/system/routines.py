@@ -223,7 +223,7 @@ def _setting(name: str, value: str) -> str:
     return f"SET {name} TO {', '.join(map(quote_literal, values))}"
 
 
-def _definition(context: CatalogContext, f: FunctionDesc) -> str:
+def function_definition(context: CatalogContext, f: FunctionDesc) -> str:
     options = (
         _VOLATILITIES[f.volatility],
         f"PARALLEL {f.parallel.upper()}" * (f.parallel != "unsafe"),
@@ -256,7 +256,7 @@ _OF_STORED: Final[dict[str, Callable[[CatalogContext, FunctionDesc], Datum]]] = 
     "pg_get_function_arguments": _arguments,
     "pg_get_function_identity_arguments": partial(_arguments, defaults=False),
     "pg_get_function_sqlbody": _standard_body,
-    "pg_get_functiondef": _definition,
+    "pg_get_functiondef": function_definition,
     "pg_function_is_visible": _is_visible,
 }
 

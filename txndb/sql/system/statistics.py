@@ -47,7 +47,7 @@ def _listed(context: CatalogContext, table: TableDesc, one: StatisticsDesc) -> t
     return SqlRestorer(context, table).syntax(one.expression).items if one.expression.tree else ()
 
 
-def _definition(whole: bool, context: CatalogContext, oid: int) -> str | None:
+def statistics_definition(whole: bool, context: CatalogContext, oid: int) -> str | None:
     catalog = context.catalog
     here = context.info.database_id
     for table in catalog.tables(here):
@@ -62,5 +62,7 @@ def _definition(whole: bool, context: CatalogContext, oid: int) -> str | None:
 
 
 def statistics_functions() -> Iterator[CatalogFunction]:
-    yield CatalogFunction("pg_get_statisticsobjdef", (OID,), TEXT, partial(_definition, True))
-    yield CatalogFunction("pg_get_statisticsobjdef_columns", (OID,), TEXT, partial(_definition, False))
+    yield CatalogFunction("pg_get_statisticsobjdef", (OID,), TEXT, partial(statistics_definition, True))
+    yield CatalogFunction(
+        "pg_get_statisticsobjdef_columns", (OID,), TEXT, partial(statistics_definition, False)
+    )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import partial
 
 from msgspec.structs import replace
@@ -158,11 +158,11 @@ def _altered(c: DdlContext, domain: TypeDesc, action: ast.AlterAction) -> TypeDe
     return replace(domain, checks=tuple(checks.values()))
 
 
-def _tables_that_use(c: DdlContext, type_id: int) -> Iterator[TableDesc]:
+def tables_that_use(c: DdlContext, type_id: int) -> Iterator[TableDesc]:
     """Yield the tables that depend on a type, directly or through other types."""
     for found in c.catalog.dependents(type_id):
         if isinstance(found, TypeDesc):
-            yield from _tables_that_use(c, found.id)
+            yield from tables_that_use(c, found.id)
         elif isinstance(found, TableDesc):
             users = (found, *c.catalog.with_columns_of_type(found.id))
             yield from (user for user in users if isinstance(user, TableDesc))
@@ -173,10 +173,15 @@ async def _test_stored(c: DdlContext, domain: TypeDesc) -> None:
 
     This covers columns of the domain, array elements, fields of composite values, and domains that are based on it.
     """
+    await test_values(c, domain, {table.id: table for table in tables_that_use(c, domain.id)}.values())
+
+
+async def test_values(c: DdlContext, domain: TypeDesc, tables: Iterable[TableDesc]) -> None:
+    """Check the values that some tables have of a domain, against the constraints in `domain` and no others."""
     here = c.info.database_id
     others = [replace(other, checks=(), not_null=False) for other in c.catalog.tracking(None).types(here)]
     st = c.statement(c.catalog.with_changes([*others, domain], ()))
-    for table in {table.id: table for table in _tables_that_use(c, domain.id)}.values():
+    for table in tables:
         values = [assign(st, Col(column_type(column), column.position), column) for column in table.columns]
         if tests := [value for value in values if not isinstance(value, Col)]:
             test = batch_project(row_codegen(table), tests)

@@ -111,10 +111,11 @@ async def _link(c: DdlContext, parent: TableDesc, child: TableDesc, values: ForV
     c.apply([child, replace(parent, child_ids=partition_bounds.in_order())])
     for tested in dict.fromkeys(filter(None, (child.id, partition_bounds.default))):
         for partition in storage_tables_of(c.catalog, table_of(c.catalog, tested)):
-            await _test_bounds(c, partition)
+            await test_bounds(c, partition)
 
 
-async def _test_bounds(c: DdlContext, table: TableDesc) -> None:
+async def test_bounds(c: DdlContext, table: TableDesc) -> None:
+    """Raise 23514 if a row of a partition lies outside its bounds, or outside those of an ancestor."""
     gen = row_codegen(table)
     within = batch_filter(gen, (partition_condition(row_binder(c.statement(), table), table),))
 

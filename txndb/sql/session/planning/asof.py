@@ -8,7 +8,7 @@ from decimal import Decimal
 from typing import Final, TypeGuard
 
 from txndb.encoding.keys import prefix_end
-from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
@@ -24,6 +24,7 @@ from txndb.sql.types.core import INTERVAL, TEXT, TIMESTAMPTZ, SqlType, lookup_ty
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.datetime.interval import Interval, sort_key
 
+_TIME_HINT: Final = "Write a timestamp, or a negative interval such as '-10m' for ten minutes ago."
 _MICROSECONDS_MAX: Final = 10**17
 
 
@@ -62,14 +63,18 @@ def as_of_wall_us(
     if not isinstance(value, str | Interval):
         raise sql_error(SqlState.SYNTAX_ERROR, "AS OF SYSTEM TIME needs a constant", position=node.pos)
     text = value.strip() if isinstance(value, str) else ""
-    if isinstance(value, Interval) or text[:1] in ("-", "+"):
+    if isinstance(value, Interval) or text[:1] in ("-", "+") or text.lower().endswith(" ago"):
         interval = types.parse_text(INTERVAL, text, env) if text else value
         shift = builtin.resolve_operator("+", TIMESTAMPTZ, lookup_type("interval"))
         now_us = trusted_now_us(services)
         timestamptz = now_us - UNIX_EPOCH_US
         shifted = shift.fn(env, timestamptz, interval) if shift.needs else shift.fn(timestamptz, interval)
         return _checked_time(shifted + UNIX_EPOCH_US, now_us, node)
-    timestamptz = types.parse_text(TIMESTAMPTZ, text, env)
+    try:
+        timestamptz = types.parse_text(TIMESTAMPTZ, text, env)
+    except SqlError as error:
+        error.hint = error.hint or _TIME_HINT
+        raise
     return _checked_time(timestamptz + UNIX_EPOCH_US, now_us, node)
 
 
@@ -212,4 +217,6 @@ def _constant(node: ast.Expr, params: Sequence[Datum]) -> Datum:
             return _constant(node.arg, params)
         case ast.Unary(op="-"):
             return None
-    raise FeatureNotSupportedError("AS OF SYSTEM TIME needs a constant or a parameter", position=node.pos)
+    raise FeatureNotSupportedError(
+        "AS OF SYSTEM TIME needs a constant or a parameter", hint=_TIME_HINT, position=node.pos
+    )
