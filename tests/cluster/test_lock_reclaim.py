@@ -1,6 +1,5 @@
 """The transactions of healthy nodes keep their locks when a leader fails (rules Y1 to Y4). Node 1 leads at first."""
 
-import asyncio
 
 import pytest
 
@@ -192,21 +191,6 @@ def test_savepoint_keeps_a_shared_lock_that_lies_within_a_run_of_exclusive_ones(
     client.do("COMMIT")
 
 
-def hold_requests(world, node, matches):
-    """Delay a gateway's matching requests until the returned event is set."""
-    sender = world.node(node).sender
-    send = sender.send
-    gate = asyncio.Event()
-
-    async def delayed(key, request, *rest, **options):
-        if matches(request):
-            await gate.wait()
-        return await send(key, request, *rest, **options)
-
-    sender.send = delayed
-    return gate
-
-
 def kill(world):
     world.hosts[0].kill()
 
@@ -221,7 +205,7 @@ def test_foreign_key_lock_survives_beside_a_small_prepared_commit(world):
     child = Client(world, 3, "BEGIN", "INSERT INTO child VALUES (1040)")
     writer = Client(world, 2, "BEGIN", add_to(1), "SELECT FROM t WHERE k = 2 FOR SHARE")
     assert writer.send(*map(add_to, range(1030, 1030 + RUN_MIN)), within_s=2) == OK
-    gate = hold_requests(world, 2, lambda request: isinstance(request, api.Decide))
+    gate = world.hold_requests(2, lambda request: isinstance(request, api.Decide))
     assert writer.send("COMMIT", within_s=0.1) == WAITS
     world.hosts[0].kill()
     world.wait(2.5)
@@ -241,7 +225,7 @@ def test_empty_entry_of_a_predecessor_does_not_end_reclaiming(world):
     )
     client.do("SAVEPOINT s", add_to(4), "ROLLBACK TO s")
     world.wait(6)
-    gate = hold_requests(world, 2, lambda request: isinstance(request, api.Prepare))
+    gate = world.hold_requests(2, lambda request: isinstance(request, api.Prepare))
     assert client.send("COMMIT", within_s=2.5) == WAITS
     kill_leader(world)
     gate.set()
@@ -265,8 +249,8 @@ def test_large_commit_survives_a_small_prepared_one_between_its_keys(world):
         )
 
     gates = [
-        hold_requests(world, 3, lambda request: isinstance(request, api.Decide)),
-        hold_requests(world, 2, is_later_part),
+        world.hold_requests(3, lambda request: isinstance(request, api.Decide)),
+        world.hold_requests(2, is_later_part),
     ]
     assert (small.send("COMMIT"), large.send("COMMIT")) == (WAITS, WAITS)
     world.hosts[0].kill()

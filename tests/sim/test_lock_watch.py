@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from txndb.primitives.ids import make_timestamp
 from txndb.ranges.api import TxnMeta
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED
@@ -26,7 +27,8 @@ class Holder:
         self.footprint = LockFootprint()
         self.yielding = YieldState(LockWaits(0))
         self.span = span
-        self.watch = LockWatch(lambda: 0.0)
+        self.now_us = 1_000
+        self.watch = LockWatch(lambda: self.now_us)
         self.watch.register(self)
 
     def grant(self):
@@ -57,6 +59,11 @@ class Holder:
     def decide(self):
         self.watch.on_commit_proposal(self.meta.attempt)
 
+    def stamp(self):
+        """Commit at the present time, which differs from that of all other steps."""
+        self.watch.on_commit(self.meta.attempt, make_timestamp(self.now_us + 1))
+        self.now_us += 2
+
     def commit(self):
         self.state.enter(Phase.COMMITTED)
         self.watch.forget(self)
@@ -71,6 +78,9 @@ class Holder:
         ("grant record sharer validate commit", False),
         ("grant record prepare rival validate decide", True),
         ("grant record prepare validate rival commit", False),
+        ("grant record prepare rival stamp", True),
+        ("grant record prepare stamp rival commit", False),
+        ("grant record release prepare rival stamp commit", False),
         ("grant record prepare rival restart validate commit", True),
         ("grant rival record grant validate commit", True),
         ("grant rival grant record validate commit", False),

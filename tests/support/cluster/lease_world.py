@@ -16,10 +16,12 @@ from txndb.cluster.node import Node
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import ClusterSettings, Policy
 from txndb.primitives.ids import RangeId
+from txndb.ranges import api
 from txndb.releases.versions import BINARY_VERSION
 from txndb.server.config import parse_locality
 from txndb.sim.broken import without
 from txndb.sim.clients import SimConnection
+from txndb.sim.machine.clocks import EPOCH_US
 from txndb.sim.machine.host import Machinery, SimHost
 from txndb.sim.machine.loop import VirtualLoop
 from txndb.sim.machine.network import Network, NetworkOptions
@@ -27,6 +29,7 @@ from txndb.sim.machine.process import NodeCore, node_parts
 from txndb.sim.nemesis import both
 from txndb.sim.seeds import derive
 from txndb.sim.trace import Trace
+from txndb.sim.watchers.promises import Promises
 
 T = TypeVar("T")
 LEASE_US = 4_000_000
@@ -68,11 +71,13 @@ class LeaseWorld:
         raft: RaftOptions = RaftOptions(),
         network: NetworkOptions = NetworkOptions(),
         memory_share_bytes: int = 0,
+        watched: bool = False,
     ) -> None:
         """Create a cluster of `machines` nodes, and start the first `started` of them. `join` starts the others.
 
         `canaries` lists the ids of protocol rules to disable, such as "D1", so that a test can show what goes wrong
         without them. If `seed` is divisible by three, the nodes run on separate simulated hosts instead of sharing one.
+        If the cluster is `watched`, the simulator's `promises` follow its leaseholders and locks.
         """
         dispose_worlds()
         self.loop = VirtualLoop()
@@ -80,6 +85,9 @@ class LeaseWorld:
         _live_worlds.append((self.loop, rules))
         rules.enter_context(without(canaries))
         self.network = Network(self.loop, derive(1, "net"), network, Trace(), canaries)
+        self.promises = Promises(
+            self.loop.problems.append, lambda: EPOCH_US + self.loop.now_us, clocks_hold=True
+        )
         self.hosts = Machinery(
             network=self.network,
             parts=node_parts(),
@@ -91,6 +99,7 @@ class LeaseWorld:
             catalog_lease_us=LEASE_US,
             outcome_ttl_us=OUTCOME_TTL_US,
             memory_share_bytes=memory_share_bytes,
+            promises=self.promises if watched else None,
         ).hosts()
         for host in self.hosts:
             host.binary_version, host.locality = binary_version, network.locality(host.machine)
@@ -175,6 +184,20 @@ class LeaseWorld:
         for host in self.hosts:
             for attempt in self.node(host.machine).transactions.values() if host.ready else ():
                 attempt.reclaims_locks = False
+
+    def hold_requests(self, number: int, matches: Callable[[api.Request], bool]) -> asyncio.Event:
+        """Delay a gateway's matching requests until the returned event is set."""
+        sender = self.node(number).sender
+        send = sender.send
+        gate = asyncio.Event()
+
+        async def delayed(key: bytes, request: api.Request, *rest: Any, **options: Any) -> api.Response:
+            if matches(request):
+                await gate.wait()
+            return await send(key, request, *rest, **options)
+
+        sender.send = delayed
+        return gate
 
     def pause(self, number: int) -> None:
         incarnation = self.hosts[number - 1].incarnation

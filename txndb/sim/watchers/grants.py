@@ -6,18 +6,22 @@ from txndb.ranges import api, compat
 from txndb.ranges.command import Command, DecideCommand, OnePhaseCommand, PrepareCommand
 from txndb.ranges.leaseholder import Handle, Leaseholder
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item
+from txndb.ranges.state import Effect
 from txndb.sim.watchers.locks import LockWatch
 
 
 class GrantTap:
     """Intercepts the requests of one leaseholder, including those that it runs again after a wait."""
 
-    def __init__(self, watch: LockWatch, holder: Leaseholder) -> None:
+    def __init__(self, watch: LockWatch, holder: Leaseholder, *, clocks_hold: bool) -> None:
         self._watch = watch
         self._holder = holder
         self._request: api.Request | None = None
         self._handle = holder.handle
         holder.handle = self.handle  # type: ignore[method-assign]
+        self._on_applied = holder.on_applied
+        if clocks_hold:  # Otherwise a commit timestamp says nothing about true time.
+            holder.on_applied = self.on_applied  # type: ignore[method-assign]
 
     def handle(self, request: api.Request, handle: Handle) -> api.Response | None:
         self._request = request
@@ -54,6 +58,15 @@ class GrantTap:
             self._watch.on_grant(self._holder.state.descriptor, request.txn.attempt, request.token, items)
         if isinstance(command, OnePhaseCommand | DecideCommand):
             self._watch.on_commit_proposal(command.attempt)
+
+    def on_applied(self, effect: Effect) -> None:
+        """Note the timestamps of the commits that an applied command has recorded."""
+        command = effect.command
+        if isinstance(command, OnePhaseCommand | DecideCommand) and effect.outcome is not None:
+            self._watch.on_commit(command.attempt, effect.outcome.at)
+        for settlement in effect.settled:
+            self._watch.on_commit(settlement.attempt, settlement.at)
+        self._on_applied(effect)
 
 
 def points(keys: list[bytes], mode: int) -> list[Item]:

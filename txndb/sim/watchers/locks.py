@@ -4,11 +4,13 @@ The check sees the leaseholders' answers and the gateways' footprints, but no re
 not trust rules Y1 to Y4.
 
 A grant that conflicts with an earlier grant to a running transaction is a *loss* for that transaction. Most losses are
-harmless: the transaction has released the lock, has discarded the answer, has been validated, or will abort. A loss
-forbids the commit in two cases:
+harmless: the transaction has released the lock, has discarded the answer, has committed already, or will abort. A loss
+forbids the commit in three cases:
 
 1. The range accepts the lock's token again, while the footprint records the lock.
 2. The loss came before the commit began, and the footprint still records the lock at the end.
+3. The loss came before the commit timestamp, and the footprint still records the lock at the end (rule M4). This is
+   checked only if all clocks stay within their bound.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
+from txndb.primitives.ids import Timestamp, physical_us
 from txndb.ranges.api import TxnMeta
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item, items_conflict
@@ -26,7 +29,7 @@ from txndb.txn.state import Phase
 
 class _Loss(NamedTuple):
     rival: bytes
-    at_s: float
+    at_us: int
     is_before_commit: bool
 
 
@@ -77,26 +80,26 @@ class _Owner:
         for locks, mode in ((footprint.spans, SHARED), (as_spans(footprint.exclusive), EXCLUSIVE)):
             yield from (token for start, end, token in locks if items_conflict((start, end, mode), lost))
 
-    def violations(self) -> Iterator[str]:
-        if not self.has_proposed_commit and self.attempt.state.phase is not Phase.COMMITTED:
-            return
+    def forbidden_losses(self, commit_us: int) -> dict[Item, _Loss]:
+        """Return the losses despite which the attempt has committed. `commit_us` is 0 if it is not known."""
+        if not (commit_us or self.has_proposed_commit or self.attempt.state.phase is Phase.COMMITTED):
+            return {}
         unnoticed = {
             lost: loss
             for lost, loss in self.losses.items()
-            if loss.is_before_commit and any(self.tokens_relied_on(lost))
+            if (loss.is_before_commit or loss.at_us < commit_us) and any(self.tokens_relied_on(lost))
         }
-        for (key, _, _), loss in (self.fatal_losses | unnoticed).items():
-            yield (
-                f"lost lock: transaction {self.ids[-1].hex()} of node {self.attempt.meta.gateway} commits, although "
-                f"it relied on its lock on key {key.hex()}, which {loss.rival.hex()} got at {loss.at_s:.6f} s"
-            )
+        return self.fatal_losses | unnoticed
 
 
 class LockWatch:
     """Follows the locks of all running transactions of a simulation."""
 
-    def __init__(self, now_s: Callable[[], float]) -> None:
-        self._now_s = now_s
+    def __init__(self, true_us: Callable[[], int]) -> None:
+        """`true_us` is a perfect wall clock."""
+        self._true_us = true_us
+        self._began_us = true_us()
+        self._commit_us: dict[bytes, int] = {}
         self._running: dict[Attempt, _Owner] = {}
         self._by_id: dict[bytes, _Owner] = {}
         self._incarnations: dict[int, int] = {}
@@ -140,7 +143,7 @@ class LockWatch:
     def _add_loss(self, owner: _Owner, lost: Item, rival: bytes) -> None:
         attempt = owner.attempt
         is_before_commit = attempt.state.phase is Phase.ACTIVE and not attempt.yielding.read_ts
-        owner.losses.setdefault(lost, _Loss(rival, self._now_s(), is_before_commit))
+        owner.losses.setdefault(lost, _Loss(rival, self._true_us(), is_before_commit))
         self._losers[owner] = None
 
     def on_commit_proposal(self, attempt_id: bytes) -> None:
@@ -148,5 +151,18 @@ class LockWatch:
         if (owner := self._by_id.get(attempt_id)) is not None:
             owner.has_proposed_commit = True
 
+    def on_commit(self, attempt_id: bytes, commit_ts: Timestamp) -> None:
+        """Note the timestamp at which a range has committed an attempt."""
+        self._commit_us[attempt_id] = physical_us(commit_ts)
+
     def violations(self) -> list[str]:
-        return [violation for owner in self._losers for violation in owner.violations()]
+        return [violation for owner in self._losers for violation in self._violations_of(owner)]
+
+    def _violations_of(self, owner: _Owner) -> Iterator[str]:
+        attempt_id = owner.ids[-1]
+        for (key, _, _), loss in owner.forbidden_losses(self._commit_us.get(attempt_id, 0)).items():
+            lost_s = (loss.at_us - self._began_us) / 1e6
+            yield (
+                f"lost lock: transaction {attempt_id.hex()} of node {owner.attempt.meta.gateway} commits, although "
+                f"it relied on its lock on key {key.hex()}, which {loss.rival.hex()} got at {lost_s:.6f} s"
+            )

@@ -81,11 +81,10 @@ class Promises:
         """
         self._true_us = true_us
         self._problem = problem
-        self._clocks_hold = clocks_hold
+        self.clocks_hold = clocks_hold
         self.parallel = ParallelCommits(problem, self._is_early)
         self.counts: Counter[str] = Counter() if counts is None else counts
-        began_us = true_us()
-        self.locks = LockWatch(lambda: (true_us() - began_us) / 1e6)
+        self.locks = LockWatch(true_us)
         self._terms: dict[RangeId, tuple[int, str]] = {}
         """For each range, the latest term in which a read was answered, and the node that answered."""
         self._read_ts: dict[RangeId, Timestamp] = {}
@@ -107,7 +106,7 @@ class Promises:
         self._terms[range_id] = (holder.term, name)
         self._keeps_read_ts(name, holder)
         earliest, latest = holder.clock.interval()
-        if self._clocks_hold and not earliest <= make_timestamp(self._true_us()) <= latest:
+        if self.clocks_hold and not earliest <= make_timestamp(self._true_us()) <= latest:
             self._problem(
                 f"promises: {name} answers a read of range {range_id} while its clock error exceeds the bound"
             )
@@ -130,7 +129,7 @@ class Promises:
             self._problem(f"promises: {name} reports a commit at {at}, which is still in the future")
 
     def _is_early(self, at: Timestamp) -> bool:
-        return self._clocks_hold and make_timestamp(self._true_us()) <= at
+        return self.clocks_hold and make_timestamp(self._true_us()) <= at
 
     def on_bound(self, name: str, holder: Leaseholder, bound: Timestamp) -> None:
         """Check that a proposed commit timestamp, or lower bound on one, is above the range's reads and
@@ -197,7 +196,7 @@ class Promises:
 
     def _keeps_read_ts(self, name: str, holder: Leaseholder) -> None:
         promised = self._read_ts.get(holder.state.range_id, 0)
-        if self._clocks_hold and holder.read_ts < promised:
+        if self.clocks_hold and holder.read_ts < promised:
             self._problem(
                 f"promises: {name} serves range {holder.state.range_id} in term {holder.term} with read_ts "
                 f"{holder.read_ts}, below an earlier read at {promised}"
@@ -265,7 +264,7 @@ class WatchedReplica(Replica):
         self.touched = True
         self._leaseholder = leaseholder
         if leaseholder is not None:
-            self._grants = GrantTap(self._promises.locks, leaseholder)
+            self._grants = GrantTap(self._promises.locks, leaseholder, clocks_hold=self._promises.clocks_hold)
             count_reclaims(leaseholder, self._promises.counts)
 
     def validate(self) -> None:
