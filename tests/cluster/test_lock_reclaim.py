@@ -1,6 +1,5 @@
 """The transactions of healthy nodes keep their locks when a leader fails (rules Y1 to Y4). Node 1 leads at first."""
 
-
 import pytest
 
 from tests.support.cluster.clients import OK, POSTGRES_18, WAITS, Client

@@ -19,7 +19,7 @@ from txndb.errors import (
 )
 from txndb.primitives.ids import AttemptId, NodeId, RangeId, Timestamp
 from txndb.ranges.api import TxnMeta
-from txndb.ranges.state import ListingPrepareRecord, PreparedAttempt
+from txndb.ranges.state import CarryingPrepareRecord, PreparedAttempt
 
 
 def run_failing_task(error: Exception) -> StoreWorld:
@@ -69,7 +69,7 @@ def test_M7_split_just_before_transaction_recovery_runs_does_not_stop_the_node()
     cope with a prepare record that has no keys left.
     """
     txn = TxnMeta(AttemptId(bytes(16)), Timestamp(1), bytes(16), NodeId(9), 1)
-    record = PreparedAttempt(ListingPrepareRecord(txn, Timestamp(5), b"a", [(b"b", b"1")]))
+    record = PreparedAttempt(CarryingPrepareRecord(txn, Timestamp(5), b"a", [(b"b", b"1")]))
     record.add(0, [(b"b", b"1")], size_bytes=2)
     world = StoreWorld(descriptor(1, b"a", b"z"))
     world.transport = cast(Any, None)

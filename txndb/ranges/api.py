@@ -233,6 +233,9 @@ class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=6):
     txn: TxnMeta
     token: bytes
     locks: list[Span]
+    """Further locks that the attempt must hold. A parallel commit lists those on the existence keys of its writes,
+    which its prepare record then carries (rule M8). That needs cluster version 22.
+    """
     writes: list[Write]
     anchor: bytes
     candidate: Timestamp
@@ -411,6 +414,10 @@ class DowngradeLocks(msgspec.Struct, frozen=True, array_like=True, tag=20):
     freed: list[bytes]
     spans: list[tuple[bytes, bytes, int]] = []
     """The span locks to release, as (start, end, mode). Since cluster version 4."""
+    sweeps: bool = False
+    """Whether `spans` applies to every lock within them, whatever request took it: an exclusive span makes them shared,
+    and a shared span releases the shared ones (rule K14). Since cluster version 22.
+    """
 
 
 class SetMergeable(msgspec.Struct, frozen=True, array_like=True, tag=21):
@@ -559,6 +566,17 @@ class Prefetch(msgspec.Struct, frozen=True, array_like=True, tag=40):
     statement_id: int = 0
 
 
+class Withdraw(msgspec.Struct, frozen=True, array_like=True, tag=42):
+    """End the waits of an attempt's lock requests in the range that contains [start, end) (rule K14).
+
+    The answer is `Values` with the token of the attempt's entry, if it has one. Since cluster version 22.
+    """
+
+    attempt: AttemptId
+    start: bytes
+    end: bytes
+
+
 Request = (
     Get
     | Scan
@@ -593,6 +611,7 @@ Request = (
     | FindInDoubt
     | Escalate
     | Prefetch
+    | Withdraw
 )
 LockingRequest = Get | Scan | LockSpan
 SnapshotRequest = Get | SnapshotGet | SnapshotScan | ReadIndex | ReadChanges

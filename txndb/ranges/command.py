@@ -40,6 +40,8 @@ class PrepareCommand(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=Fal
     """
     listed_keys: list[bytes] = []
     """Every key that a parallel commit writes, in any range. Set only in the range that records its outcome."""
+    carried_locks: list[tuple[bytes, int]] = []
+    """The locks of a parallel commit on the existence keys of `writes`, with their modes. Since cluster version 22."""
 
 
 class DecideCommand(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):

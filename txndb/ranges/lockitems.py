@@ -12,7 +12,7 @@ Items have no owner. The lock table ensures that a request does not conflict wit
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from itertools import islice
 from operator import lt
 from typing import Final
@@ -35,6 +35,11 @@ def existence_key_of(key: bytes) -> bytes:
     Foreign keys and FOR KEY SHARE lock the existence key shared. DELETE, FOR UPDATE and changes of a key lock it
     exclusively."""
     return key + b"\0"
+
+
+def is_existence_key_of_any(key: bytes, others: Container[bytes]) -> bool:
+    """Whether `key` is the existence key of one of the other keys."""
+    return key.endswith(b"\0") and key[:-1] in others
 
 
 def group_with_existence_keys(keys: Iterable[bytes]) -> list[list[bytes]]:

@@ -695,8 +695,20 @@ class LockTable:
         self.drop_points(entry, (*request.shared, *request.freed))
         self._grant(entry, [(key, None, SHARED) for key in kept_shared])
         for span in request.spans:
+            if request.sweeps:
+                self._sweep(entry, *span)
             entry.spans.remove(*span)
         self._spans_shrank(entry)
+
+    def _sweep(self, entry: LockEntry, start: bytes, end: bytes, mode: int) -> None:
+        """Drop the entry's single-key locks of `mode` in [start, end). If they are exclusive, add shared locks for them
+        and for the exclusive spans there, which the caller removes (K14).
+        """
+        keys = [key for key in self._points.between(start, end)[1] if entry.points.get(key) == mode]
+        self.drop_points(entry, keys)
+        if mode == EXCLUSIVE:
+            self._grant(entry, [(key, None, SHARED) for key in keys])
+            self._grant(entry, [(*span, SHARED) for span in entry.spans.overlapping(start, end, EXCLUSIVE)])
 
     def _spans_shrank(self, entry: LockEntry) -> None:
         for mode, holders in self._span_holders.items():

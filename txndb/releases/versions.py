@@ -254,3 +254,8 @@ class Since:
     """The extension tablefunc."""
     REDUNDANT_UPDATES_TRIGGER: Final = 21
     """A trigger may call suppress_redundant_updates_trigger."""
+
+    CARRIED_LOCKS: Final = 22
+    """A parallel commit's prepare record holds the locks on the existence keys of its writes (rule M8)."""
+    WITHDRAWN_REQUESTS: Final = 22
+    """A gateway can withdraw a lock request, and release whatever it may have got (rule K14)."""

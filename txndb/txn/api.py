@@ -446,6 +446,10 @@ class Txn(ReadView, Protocol):
     def lock_mark(self) -> LockMark:
         """Return the current position in the transaction's sequence of locks, for a later `downgrade_locks`."""
 
+    @property
+    def has_abandoned_requests(self) -> bool:
+        """Whether a lock request has got no answer, so that `downgrade_locks` will release what it may hold."""
+
     async def downgrade_locks(self, mark: LockMark) -> None:
         """Weaken the locks taken since `mark`, after a rollback to a savepoint.
 

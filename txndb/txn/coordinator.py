@@ -307,6 +307,10 @@ class Transaction:
     def lock_mark(self) -> LockMark:
         return self.attempt.footprint.mark()
 
+    @property
+    def has_abandoned_requests(self) -> bool:
+        return bool(self.attempt.footprint.abandoned)
+
     async def downgrade_locks(self, mark: LockMark) -> None:
         await unlocking.downgrade_since(self._gateway, self.attempt, mark)
 

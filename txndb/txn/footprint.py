@@ -11,7 +11,7 @@ on which the attempt relies, and none that it has begun to release (rule Y3).
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, filterfalse
 from typing import Final, NamedTuple, TypeVar
 from weakref import WeakSet
@@ -35,10 +35,9 @@ _Record = TypeVar("_Record")
 NO_TOKEN: Final = Token(b"")
 
 
-def as_spans(locks: Locks) -> list[LockedSpan]:
-    return [
-        (lock, None, token) if isinstance(lock, bytes) else (*lock, token) for lock, token in locks.items()
-    ]
+def as_spans(locks: Locks) -> Iterator[LockedSpan]:
+    for lock, token in locks.items():
+        yield (lock, None, token) if isinstance(lock, bytes) else (*lock, token)
 
 
 class OptimisticPage(NamedTuple):
@@ -64,6 +63,8 @@ class LockFootprint:
     """The `record_count` above which `escalation.limit_locks` has to run."""
     unescalated_count = 0
     """The `record_count` after the last try to reduce it."""
+    abandoned: tuple[Span, ...] = ()
+    """The spans of the lock requests that got no usable answer, and may hold locks that are not recorded (rule K14)."""
     _marks: WeakSet[LockMark] | None = None
     _covered: HeldSpans | None = None
     """The spans in `_escalated`, sorted for searching."""
@@ -101,6 +102,10 @@ class LockFootprint:
         """The ranges that have granted locks."""
         return self._tokens.keys()
 
+    @property
+    def has_savepoints(self) -> bool:
+        return bool(self._marks)
+
     def token_for(self, descriptor: RangeDescriptor) -> Token:
         """Return the token that identifies the transaction's locks in a range, or `NO_TOKEN` if it has none there."""
         cached = self._tokens.get(descriptor.range_id)
@@ -117,9 +122,9 @@ class LockFootprint:
         """Return the token that was last used with a range, even if no lock is left under it."""
         return self._tokens.get(range_id, (0, NO_TOKEN))[1]
 
-    def all_locks(self) -> list[LockedSpan]:
-        """Return all locks on which the attempt relies. Many are listed twice."""
-        return self.spans + as_spans(self.exclusive)
+    def all_locks(self) -> Iterator[LockedSpan]:
+        """Iterate over all locks on which the attempt relies. Many are listed twice."""
+        return chain(self.spans, as_spans(self.exclusive))
 
     def with_modes(self) -> Iterator[tuple[LockedSpan, int]]:
         """Yield the same locks with their modes."""
@@ -157,12 +162,28 @@ class LockFootprint:
         return list(filterfalse(self.exclusive.__contains__, keys))
 
     def lies_within(self, descriptor: RangeDescriptor) -> bool:
-        """Return whether one range contains all locked spans."""
+        """Return whether one range contains all locks."""
+        low = descriptor.start
+        high = descriptor.end
         for start, end, _ in self.spans:
-            leaves_range = start >= descriptor.end if end is None else end > descriptor.end
-            if leaves_range or start < descriptor.start:
+            leaves_range = start >= high if end is None else end > high
+            if leaves_range or start < low:
+                return False
+        for lock in self.exclusive:  # noqa: SIM110 - a generator would slow down every commit
+            if isinstance(lock, bytes) and not low <= lock < high:
                 return False
         return True
+
+    def unwritten_keys(self, writes: Mapping[bytes, object]) -> list[bytes] | None:
+        """Return the locked keys that are not among `writes`, in ascending order, or None if a span is locked."""
+        keys = set()
+        for start, end, _ in self.spans:
+            if end is not None:
+                return None
+            if start not in writes:
+                keys.add(start)
+        keys.update(lock for lock in self.exclusive.keys() - writes.keys() if isinstance(lock, bytes))
+        return sorted(keys)
 
     def position(self) -> LockMark:
         """Return a mark that is valid only until locks escalate."""

@@ -1,7 +1,11 @@
 """The parents workload: clients lock a parent row, and then read and change only its children (rules Y1 to Y4).
 
-No parent ever changes, so no version shows that its lock has had another holder. The children are in other ranges, and
-only a holder of the parent's exclusive lock adds one. Some transactions pause for long enough to span elections.
+Most parents never change, so no version shows that their locks have had another holder. The children are in other
+ranges, and only a holder of the parent's exclusive lock adds one. Some transactions pause for long enough to span
+elections, and some cancel a request for another parent (rule K14).
+
+In some runs, a few parents are updated with each new child, and are held only FOR KEY SHARE. The lock that protects
+their children is then neither written nor, in a parallel commit, validated (rules M4 and M8).
 
 | Operation | What it does under the lock | What must hold |
 |---|---|---|
@@ -49,10 +53,12 @@ class Parents:
         self.pause_s = rng.choice((0.3, 1.0, 2.5))
         self.pause_share = rng.choice((0.05, 0.2))
         self.audit_share = rng.choice((0.0, 0.15))
+        self.changing_share = rng.choice((0.0, 0.5))
+        self.cancel_share = rng.choice((0.0, 0.2))
         self._operations = 0
 
     async def set_up(self, client: SqlClient) -> None:
-        await client.single("CREATE TABLE parents (id INT PRIMARY KEY)")
+        await client.single("CREATE TABLE parents (id INT PRIMARY KEY, changes INT DEFAULT 0)")
         await client.single(
             "INSERT INTO parents SELECT generate_series(0, $1::int)", (_PARENTS,), writes=True
         )
@@ -82,20 +88,26 @@ class Parents:
     def _draw_parent(self, rng: Random) -> int:
         return (self._operations // _OPERATIONS_PER_PARENT + rng.randrange(self.parents_in_use)) % _PARENTS
 
+    def _changes(self, parent: int) -> bool:
+        return parent % 4 < 4 * self.changing_share
+
     async def _add_child(self, client: SqlClient, parent: int) -> int | None:
-        strength, *upgrades = client.rng.choice(_WAYS_TO_WRITE)
+        strength, *upgrades = ("UPDATE",) if self._changes(parent) else client.rng.choice(_WAYS_TO_WRITE)
         if not await self._take(client, parent, strength):
             return None
         count = await _count_children(client, parent)
         await self._maybe_pause(client)
         if upgrades and not await _lock(client, parent, *upgrades):
             return None
+        if self._changes(parent):
+            await client.statement("UPDATE parents SET changes = changes + 1 WHERE id = $1", (parent,))
         for table in client.rng.choice((("children",), ("children", "visits"))):
             await client.statement(f"INSERT INTO {table} (parent) VALUES ($1)", (parent,))
         return count
 
     async def _hold(self, client: SqlClient, parent: int) -> list[int] | None:
-        if not await self._take(client, parent, client.rng.choice(_WAYS_TO_HOLD)):
+        strength = "KEY SHARE" if self._changes(parent) else client.rng.choice(_WAYS_TO_HOLD)
+        if not await self._take(client, parent, strength):
             return None
         before = await _count_children(client, parent)
         await self._maybe_pause(client)
@@ -125,6 +137,20 @@ class Parents:
             await _lock(client, self._draw_parent(client.rng), "UPDATE SKIP LOCKED")
             await self._maybe_pause(client)
             await client.statement("ROLLBACK TO SAVEPOINT draft")
+        if self.cancel_share and client.rng.random() < self.cancel_share:
+            await self._cancel_a_request(client)
+
+    async def _cancel_a_request(self, client: SqlClient) -> None:
+        """Ask for the locks of some parents under a short timeout, and give them up again."""
+        await client.statement("SAVEPOINT hurried")
+        try:
+            await client.statement(f"SET LOCAL statement_timeout = {client.rng.choice((1, 5, 50))}")
+            first = self._draw_parent(client.rng)
+            await client.statement("SELECT FROM parents WHERE id BETWEEN $1 AND $1 + 2 FOR UPDATE", (first,))
+        except TxndbError as error:
+            if error.code != SqlState.QUERY_CANCELED:
+                raise
+        await client.statement("ROLLBACK TO SAVEPOINT hurried")
 
     async def _maybe_pause(self, client: SqlClient) -> None:
         if client.rng.random() < self.pause_share:

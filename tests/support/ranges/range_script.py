@@ -20,6 +20,9 @@ with later requests. An anchor is the key whose range stores the transaction's o
     resolve NAME at=N K … | recover NAME anchor=K | forget NAME anchor=K | release NAME | check NAME
     onephase|prepare … [free=K,…] [absent=K,…]      free: keys to lock now; absent: keys that must not exist
     prepare … parallel=1 [listed_keys=K,…] [after=N]     prepare for a parallel commit
+    prepare … parallel=1 carry=K,…         the record carries these locks; `K^` is the existence key of K
+    withdraw NAME FROM TO                  end the waits of the attempt's lock requests
+    sweep NAME NUMBER FROM TO [x]          release the shared locks in a span (x: make the exclusive ones shared)
     fence NAME K … | recover NAME anchor=K force=1 | forgetmany NAME …
     settle NAME=AT[,K,K…] …                resolve each attempt, or decide it if participants are given
     transfer_locks NAME SUCCESSOR          SUCCESSOR takes over the locks and tokens of NAME
@@ -232,13 +235,17 @@ def log_entry(index: int, term: int, proposed: RangeCommand | Config) -> Entry:
     return Entry(index, term, KIND_NORMAL, encode_command(proposed))
 
 
+def key_of_word(word: str) -> bytes:
+    return word.replace("^", "\0").encode()
+
+
 def format_command(command: RangeCommand) -> str:
     fields = msgspec.structs.asdict(command)
     parts = []
     for name, value in fields.items():
         if name in ("term", "generation", "right_replicas", "rows_max", "records_max"):
             continue
-        if name in ("key", "parallel", "listed_keys", "force") and not value:
+        if name in ("key", "parallel", "listed_keys", "force", "carried_locks") and not value:
             continue
         if name in ("at", "bound", "threshold", "before"):
             value = format_stamp(value)
@@ -248,6 +255,8 @@ def format_command(command: RangeCommand) -> str:
             value = value.attempt.rstrip(b".").decode()
         elif name == "settlements":
             value = ",".join(one.attempt.rstrip(b".").decode() for one in value)
+        elif name == "carried_locks":
+            value = ",".join(format_item((key, None, mode)) for key, mode in value)
         elif name == "writes":
             value = ",".join(f"{k.decode()}={'-' if v is None else v.decode()}" for k, v in value)
         elif name in ("participants", "listed_keys", "attempts"):
@@ -404,14 +413,14 @@ class RangeScript:
 
     @staticmethod
     def _keys(command: Command, option: str) -> list[bytes]:
-        return [key.encode() for key in command.options.get(option, "").split(",") if key]
+        return [key_of_word(key) for key in command.options.get(option, "").split(",") if key]
 
     # -- requests --------------------------------------------------------------------------------------------
 
     def _do_get(self, command: Command) -> None:
         name, txn, token = self._txn(command)
         mode = 2 if command.args[-1] == "x" else 1
-        keys = [key.encode() for key in command.args[1:] if key != "x"]
+        keys = [key_of_word(key) for key in command.args[1:] if key != "x"]
         wait_us = int(command.options.get("wait", "0"))
         request = api.Get(
             txn, token, keys, mode, True, wait_us, grace_us=int(command.options.get("grace", "0"))
@@ -461,13 +470,14 @@ class RangeScript:
     def _do_prepare(self, command: Command) -> None:
         _, txn, token = self._txn(command)
         writes = self._writes(
-            command, "at", "age", "anchor", "token", "staged", "parallel", "listed_keys", "after"
+            command, "at", "age", "anchor", "token", "staged", "parallel", "listed_keys", "after", "carry"
         )
         anchor = command.options["anchor"].encode()
         at = stamp(int(command.options.get("at", "0")))
         free, absent, listed = (self._keys(command, option) for option in ("free", "absent", "listed_keys"))
         staged, parallel = "staged" in command.options, "parallel" in command.options
         locks: list[api.Span] = [] if staged else [(key, None) for key, _ in writes if key not in free]
+        locks += [(key, None) for key in self._keys(command, "carry")]
         after = stamp(int(command.options.get("after", "1000000000")))
         self._send(
             api.Prepare(txn, token, locks, writes, anchor, at, staged, free, absent, parallel, after, listed)
@@ -515,6 +525,15 @@ class RangeScript:
         _, txn, token = self._txn(command)
         shared, freed = (self._keys(command, name) for name in ("shared", "freed"))
         self._send(api.DowngradeLocks(txn, token, int(command.args[1]), shared, freed))
+
+    def _do_withdraw(self, command: Command) -> None:
+        _, txn, _ = self._txn(command)
+        self._send(api.Withdraw(txn.attempt, *map(key_of_word, command.args[1:3])))
+
+    def _do_sweep(self, command: Command) -> None:
+        _, txn, token = self._txn(command)
+        span = (*map(key_of_word, command.args[2:4]), 2 if "x" in command.args[4:] else 1)
+        self._send(api.DowngradeLocks(txn, token, int(command.args[1]), [], [], [span], sweeps=True))
 
     def _do_escalate(self, command: Command) -> None:
         _, txn, token = self._txn(command)
@@ -571,7 +590,7 @@ class RangeScript:
         self._send(api.Validate(txn, self.spans[name][0][2], spans, Timestamp(0)))
 
     def _do_splitat(self, command: Command) -> None:
-        self._send(api.SplitAt(command.args[0].encode(), RangeId(int(command.args[1]))))
+        self._send(api.SplitAt(key_of_word(command.args[0]), RangeId(int(command.args[1]))))
 
     # -- environment -----------------------------------------------------------------------------------------
 

@@ -202,8 +202,12 @@ class BackgroundTasks:
         (K5).
         """
         own_attempts = self._node.transactions if query.incarnation == self._node.incarnation else {}
-        alive = [attempt for attempt in query.attempts if attempt in own_attempts]
-        ended = [attempt for attempt in query.attempts if attempt not in own_attempts]
+        unknown = {attempt for attempt in query.attempts if attempt not in own_attempts}
+        if unknown:
+            # A range passes a restarting commit's locks to its successor before that is registered (Y4).
+            unknown -= {attempt.successor.attempt for attempt in own_attempts.values() if attempt.successor}
+        alive = [attempt for attempt in query.attempts if attempt not in unknown]
+        ended = [attempt for attempt in query.attempts if attempt in unknown]
         return AliveReply(query.range_id, query.incarnation, alive, ended)
 
     def on_alive(self, reply: AliveReply) -> None:

@@ -21,6 +21,7 @@ from txndb.ranges.leaseholder import commit_locks, outcomes
 from txndb.ranges.leaseholder.parts import Parts
 from txndb.ranges.leaseholder.proposals import Proposal
 from txndb.ranges.leaseholder.replies import DEFERRED, Reply
+from txndb.ranges.lockitems import EXCLUSIVE, SHARED, is_existence_key_of_any
 from txndb.ranges.locks import EntryState, LockEntry
 from txndb.ranges.outputs import Handle
 from txndb.ranges.state import UNBOUNDED, Effect, Verdict
@@ -93,10 +94,21 @@ def on_prepare(parts: Parts, request: api.Prepare, handle: Handle) -> Reply:
         writes=request.writes,
         parallel=request.parallel,
         listed_keys=request.listed_keys,
+        carried_locks=_carried_locks(request, entry) if request.parallel and request.locks else [],
     )
     parts.proposals.propose(command, handle, attempts=(attempt,), entry=entry)
     parts.locking.begin_commit(entry, admitted.bound, request)
     return DEFERRED
+
+
+def _carried_locks(request: api.Prepare, entry: LockEntry) -> list[tuple[bytes, int]]:
+    """Return a parallel commit's locks on the existence keys of its writes, with the modes in which they are held."""
+    written = dict(request.writes)
+    return [
+        (key, EXCLUSIVE if entry.holds_all_exclusive([key]) else SHARED)
+        for key, _ in request.locks
+        if is_existence_key_of_any(key, written)
+    ]
 
 
 def on_fix_bound(parts: Parts, request: api.FixBound, handle: Handle) -> Reply:

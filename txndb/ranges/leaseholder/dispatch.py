@@ -47,6 +47,7 @@ HANDLERS: Final[dict[type, Callable[[Parts, Any, Handle], Reply]]] = {
     api.Validate: locking_reads.on_validate,
     api.Release: locking_reads.on_release,
     api.DowngradeLocks: locking_reads.on_downgrade_locks,
+    api.Withdraw: locking_reads.on_withdraw,
     api.TransferLocks: locking_reads.on_transfer_locks,
     api.Prefetch: prefetching.on_prefetch,
     api.SnapshotGet: snapshot_reads.on_get,

@@ -269,6 +269,16 @@ class Locking:
             self._locks.cancel_wait(entry)
             self._respond(waiters, response)
 
+    def withdraw(self, attempt: AttemptId) -> None:
+        """End the waits of an attempt's lock requests, wherever they are parked (K14).
+
+        They are answered `Moved`. So if a delayed withdrawal meets a later request, its gateway only sends that again.
+        """
+        for handle in self._waits.take_lock_requests(attempt):
+            self._out.append(SendResponse(handle, api.Moved([])))
+        if (entry := self._locks.entries.get(attempt)) is not None:
+            self.cancel_waits(entry, api.Moved([]))
+
     def _respond(self, waiters: list[Waiter], response: api.Response) -> None:
         for waiter in waiters:
             handle, _ = waiter.parked

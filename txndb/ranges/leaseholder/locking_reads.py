@@ -7,7 +7,7 @@ release or pass on these locks are handled here too.
 from __future__ import annotations
 
 from txndb.errors import reasons
-from txndb.primitives.ids import TIMESTAMP_MAX
+from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.ranges import api, compat
 from txndb.ranges.escalation import escalate
 from txndb.ranges.leaseholder import snapshot_reads
@@ -209,6 +209,15 @@ def on_downgrade_locks(parts: Parts, request: api.DowngradeLocks, handle: Handle
         parts.locks.downgrade(entry, request)
     moved = parts.boundaries.check_keys(request.shared + request.freed)
     return moved or parts.boundaries.check_locked_spans([span[:2] for span in request.spans]) or api.Ok()
+
+
+def on_withdraw(parts: Parts, request: api.Withdraw, handle: Handle) -> Reply:
+    """End the waits of an attempt's lock requests, and tell its gateway the token of whatever they have got (K14)."""
+    if (moved := parts.boundaries.check_span(request.start, request.end)) is not None:
+        return moved
+    parts.locking.withdraw(request.attempt)
+    entry = parts.locks.entries.get(request.attempt)
+    return api.Values(b"" if entry is None else entry.token, [], Timestamp(0))
 
 
 def on_transfer_locks(parts: Parts, request: api.TransferLocks, handle: Handle) -> Reply:

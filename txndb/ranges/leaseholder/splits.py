@@ -13,6 +13,7 @@ from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
 from txndb.ranges.leaseholder import merges
 from txndb.ranges.leaseholder.parts import Parts
 from txndb.ranges.leaseholder.replies import DEFERRED, Reply
+from txndb.ranges.lockitems import is_existence_key_of_any
 from txndb.ranges.locks import LockEntry
 from txndb.ranges.outputs import Handle
 
@@ -43,6 +44,10 @@ def on_split_at(parts: Parts, request: api.SplitAt, handle: Handle) -> Reply:
     for attempt, prepared in parts.state.prepares.items():
         if len(prepared.parts) > PARTS_DIVIDED_MAX:
             return parts.waits.for_attempt(AttemptId(attempt), handle, request)
+    for entry in parts.locks.entries.values():
+        # The right half would get no prepare record for a lock that this commit carries (M8).
+        if is_existence_key_of_any(request.key, entry.writes) and entry.covers(request.key, None):
+            return parts.waits.for_attempt(entry.attempt, handle, request)
     command = SplitCommand(
         term=parts.proposals.term,
         generation=descriptor.generation,

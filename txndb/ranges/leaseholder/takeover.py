@@ -1,7 +1,8 @@
 """Fills the lock table of a new leaseholder.
 
-The writes of prepared transactions are always locked again, from their replicated records (L1). Other locks are
-handed over in a lease transfer (L4) or by a split on the same node (R1), or else their gateways `reclaim` them.
+The writes of prepared transactions are always locked again, from their replicated records (L1). So are the existence
+keys whose locks those records carry (M8). Other locks are handed over in a lease transfer (L4) or by a split on the
+same node (R1), or else their gateways `reclaim` them.
 """
 
 from __future__ import annotations
@@ -32,7 +33,10 @@ def _lock_prepared_writes(state: RangeState, locks: LockTable, skip: set[Attempt
             staged = sorted((part.first_key, part.last_key) for part in record.parts.values())
             locks.adopt_prepared(record.txn, record.bound, [], staged)
         else:
-            locks.adopt_prepared(record.txn, record.bound, sorted(record.known_keys()))
+            keys = sorted(record.known_keys())
+            entry = locks.adopt_prepared(record.txn, record.bound, keys)
+            for key, mode in record.locks_carried_by(keys):
+                locks.take(entry, [key], mode)
 
 
 def _adopt(state: RangeState, locks: LockTable, commit_wait: CommitWait, entry: LockEntry) -> bool:

@@ -136,6 +136,23 @@ class Waits:
             ready.append(heapq.heappop(self._delayed)[2])
         return ready
 
+    def take_lock_requests(self, attempt: AttemptId) -> list[Handle]:
+        """Remove an attempt's lock requests that wait for a writer or for the clock, and return their reply handles."""
+
+        def is_kept(parked: Parked) -> bool:
+            _, request = parked
+            return not isinstance(request, api.LockingRequest) or request.txn.attempt != attempt
+
+        taken = [parked for _, _, parked in self._delayed if not is_kept(parked)]
+        if taken:
+            self._delayed = sorted(delay for delay in self._delayed if is_kept(delay[2]))
+        for awaited, waiting in list(self.by_attempt.items()):
+            taken += [parked for _, parked in waiting if not is_kept(parked)]
+            waiting[:] = [(due_us, parked) for due_us, parked in waiting if is_kept(parked)]
+            if not waiting:
+                del self.by_attempt[awaited]
+        return [handle for handle, _ in taken]
+
     def set_delay_timer(self) -> None:
         """Set a timer for the next delayed request. An earlier timer may have fired before the request was due."""
         if self._delayed:

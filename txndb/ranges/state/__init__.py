@@ -31,6 +31,7 @@ from txndb.ranges.state.prepared import PreparedAttempt
 from txndb.ranges.state.records import (
     UNBOUNDED,
     Applied,
+    CarryingPrepareRecord,
     DecisionRecord,
     ListingPrepareRecord,
     UninitializedMarker,
@@ -43,6 +44,7 @@ __all__ = [
     "RAFT_INITIAL_TERM",
     "UNBOUNDED",
     "Applied",
+    "CarryingPrepareRecord",
     "DecisionRecord",
     "Effect",
     "ListingPrepareRecord",

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import NamedTuple
 
 from txndb.primitives.ids import Timestamp
 from txndb.ranges.api import Write, key_of
 from txndb.ranges.command import PrepareCommand
+from txndb.ranges.lockitems import is_existence_key_of_any
 from txndb.ranges.pacing import LARGE_PART_BYTES
-from txndb.ranges.state.records import OLD_UNBOUNDED, UNBOUNDED, ListingPrepareRecord, PrepareRecord
+from txndb.ranges.state.records import (
+    OLD_UNBOUNDED,
+    UNBOUNDED,
+    CarryingPrepareRecord,
+    ListingPrepareRecord,
+    PrepareRecord,
+)
 
 
 class Part(NamedTuple):
@@ -36,9 +43,9 @@ class PreparedAttempt:
     A large transaction prepares them in several *parts*, each of which is a separate record in the engine.
     """
 
-    __slots__ = ("anchor", "bound", "is_complete", "listed_keys", "parts", "txn")
+    __slots__ = ("_carried_locks", "anchor", "bound", "is_complete", "listed_keys", "parts", "txn")
 
-    def __init__(self, record: ListingPrepareRecord | PrepareCommand) -> None:
+    def __init__(self, record: CarryingPrepareRecord | PrepareCommand) -> None:
         self.txn = record.txn
         self.bound = record.bound
         """The lowest timestamp at which the writes may commit. Readers at or above it wait (M3).
@@ -50,6 +57,7 @@ class PreparedAttempt:
         """Every key that a parallel commit writes, in any range. Set only in the range that records its
         outcome (M8).
         """
+        self._carried_locks = record.carried_locks
         self.is_complete = False
         """Whether `FixBound` has set `bound` after the last part was prepared, so that no further part will come."""
         self.parts: dict[int, Part] = {}
@@ -67,6 +75,14 @@ class PreparedAttempt:
     def known_keys(self) -> Iterator[bytes]:
         """Iterate over the written keys, but only over the first and the last of each staged part."""
         return chain.from_iterable(part.known_keys for part in self.parts.values())
+
+    def locks_carried_by(self, keys: Iterable[bytes]) -> list[tuple[bytes, int]]:
+        """Return the locks on the existence keys of some written keys, with their modes.
+
+        Only a parallel commit has such locks, and it has a single part (M8).
+        """
+        written = set(keys)
+        return [(key, mode) for key, mode in self._carried_locks if is_existence_key_of_any(key, written)]
 
     def add(self, number: int, writes: Sequence[Write], size_bytes: int, superseded_bytes: int = 0) -> None:
         """Add or replace a part, whose record has the given size."""
@@ -102,6 +118,10 @@ class PreparedAttempt:
 
     def record(self, writes: Sequence[Write]) -> PrepareRecord:
         """Return the record under which `writes`, one part of the prepared writes, is stored in the engine."""
+        if self._carried_locks and (locks := self.locks_carried_by(map(key_of, writes))):
+            return CarryingPrepareRecord(
+                self.txn, self.bound, self.anchor, list(writes), self.listed_keys, locks
+            )
         if self.listed_keys:
             return ListingPrepareRecord(self.txn, self.bound, self.anchor, list(writes), self.listed_keys)
         return PrepareRecord(self.txn, self.bound, self.anchor, list(writes))

@@ -49,6 +49,15 @@ class ListingPrepareRecord(PrepareRecord, frozen=True, array_like=True, gc=False
     listed_keys: list[bytes] = []
 
 
+class CarryingPrepareRecord(ListingPrepareRecord, frozen=True, array_like=True, gc=False):
+    """A prepare record that also holds locks on the existence keys of its writes, each with its mode (rule M8).
+
+    Every new leader takes these locks too. Since cluster version 22.
+    """
+
+    carried_locks: list[tuple[bytes, int]] = []
+
+
 class DecisionRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Marks a committed transaction whose participants may not all have resolved their prepared writes.
 
@@ -99,7 +108,7 @@ class UninitializedMarker(msgspec.Struct, frozen=True, array_like=True, gc=False
 
 encode_record = msgspec.msgpack.Encoder().encode
 read_outcome = msgspec.msgpack.Decoder(OutcomeRecord).decode
-read_prepare = msgspec.msgpack.Decoder(ListingPrepareRecord).decode
+read_prepare = msgspec.msgpack.Decoder(CarryingPrepareRecord).decode
 read_decision = msgspec.msgpack.Decoder(DecisionRecord).decode
 read_applied = msgspec.msgpack.Decoder(Applied).decode
 read_settings = msgspec.msgpack.Decoder(RangeSettings).decode

@@ -221,6 +221,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "M3": [Variant(Timestamps, "choose_bound", lambda self, candidate: candidate)],
     "M4": [Variant(HANDLERS, api.Validate, _validate_without_looking)],
     "M8": [Variant(RangeState, "undecided", lambda self, attempt: None)],
+    "M8-carry": [Variant(commits, "_carried_locks", lambda request, entry: [])],
     "M8-catalog": [Variant(HANDLERS, api.Prepare, _prepare_at_any_time)],
     "S1": [
         Variant(Timestamps, "admit_snapshot", _snapshot_leaves_no_trace),

@@ -269,6 +269,11 @@ CANARIES: Final = (
         caught_by="promises of leaseholders",
     ),
     Canary(
+        "M8-carry",
+        "a parallel commit's prepare record leaves out its locks on existence keys",
+        script="leaseholder/M8_carried_locks",
+    ),
+    Canary(
         "M8-keys",
         "recovery commits as soon as the first key is prepared",
         scene=RACING_RECOVERY.but(

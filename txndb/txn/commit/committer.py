@@ -26,6 +26,7 @@ from txndb.errors import OutcomeUnknownError, TransactionTooLongError, TxndbErro
 from txndb.primitives.ids import Timestamp, attempt_start, physical_us
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges.lockitems import is_existence_key_of_any
 from txndb.releases.versions import Since
 from txndb.resources.limits import CHECKED_LOCKS_MAX, FUTURE_US_MAX, OUTCOME_TTL_US, OUTCOME_TTLS_MAX
 from txndb.txn import recovery
@@ -347,15 +348,25 @@ class Committer:
         return await self._anchor.commit_in_one_phase(request)
 
     def _can_be_parallel(self) -> bool:
-        """Return whether the commit is small and writes everything that it has read, so that it needs no validation."""
-        if not self._write_set.is_small or self._gateway.version_in_use < Since.PARALLEL_COMMITS:
-            return False
+        """Return whether the commit is small, and its prepare records can hold all its locks, so that it needs no
+        validation. If so, note which locks they must carry besides those of the writes (rule M8).
+        """
+        write_set = self._write_set
         footprint = self._attempt.footprint
-        writes = self._write_set.values
-        for start, end, _ in footprint.spans:
-            if end is not None or start not in writes:
-                return False
-        return not footprint.optimistic_pages
+        version = self._gateway.version_in_use
+        if not write_set.is_small or footprint.optimistic_pages or version < Since.PARALLEL_COMMITS:
+            return False
+        unwritten_keys = footprint.unwritten_keys(write_set.values)
+        if unwritten_keys is None:
+            return False
+        if unwritten_keys and not (
+            version >= Since.CARRIED_LOCKS
+            and write_set.may_carry_locks
+            and all(is_existence_key_of_any(key, write_set.values) for key in unwritten_keys)
+        ):
+            return False
+        write_set.carried_locks = unwritten_keys
+        return True
 
     async def _parallel(self) -> api.Outcome:
         self._attempt.check_not_wounded()

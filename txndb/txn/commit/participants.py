@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -18,6 +18,7 @@ from txndb.errors import reasons
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges.lockitems import is_existence_key_of_any
 from txndb.resources.scheduler import for_same_tenant
 from txndb.txn import recovery
 from txndb.txn.api import Span
@@ -151,10 +152,11 @@ class Participants:
         write_set = self._write_set
         is_in_request = dict(writes if write_set.is_small else ()).__contains__
         is_parallel = attempt.state.protocol is CommitProtocol.PARALLEL
+        carries_locks = is_parallel and write_set.carried_locks
         return api.Prepare(
             txn=attempt.meta,
             token=attempt.footprint.token_for(descriptor),
-            locks=[],
+            locks=self._carried_locks(descriptor, dict(writes)) if carries_locks else [],
             writes=writes,
             anchor=write_set.anchor,
             candidate=candidate_ts,
@@ -165,6 +167,14 @@ class Participants:
             not_after=attempt.bounds.not_after,
             listed_keys=list(write_set.keys) if is_parallel and is_in_request(write_set.anchor) else [],
         )
+
+    def _carried_locks(self, descriptor: RangeDescriptor, written: Container[bytes]) -> list[api.Span]:
+        """Return the locks that one range's prepare record must carry, or restart the commit if it cannot (rule M8)."""
+        keys = [key for key in self._write_set.carried_locks if is_existence_key_of_any(key, written)]
+        if descriptor.end in keys:
+            self._write_set.may_carry_locks = False
+            raise LocksNotTaken
+        return [(key, None) for key in keys]
 
     async def _fix_bounds(self, candidate_ts: Timestamp) -> Timestamp:
         """Send `FixBound` to every range that holds prepared writes of a large commit, now that all are prepared.

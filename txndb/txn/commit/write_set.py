@@ -25,9 +25,11 @@ class WriteSet:
         "_buffer",
         "absent_keys",
         "anchor",
+        "carried_locks",
         "fits_one_entry",
         "is_small",
         "keys",
+        "may_carry_locks",
         "unlocked_keys",
         "values",
     )
@@ -48,6 +50,10 @@ class WriteSet:
         """The keys that the 1PC or the prepares have to lock."""
         self.absent_keys: list[bytes] = []
         """The keys for which the 1PC or the prepares have to check that no value is stored."""
+        self.carried_locks: list[bytes] = []
+        """The existence keys of written keys, whose locks the prepare records of a parallel commit hold (rule M8)."""
+        self.may_carry_locks = True
+        """Whether no range is known to end between a written key and its existence key."""
 
     def _choose_anchor(self, contended_key: bytes) -> bytes:
         """Prefer a key that others compete for, because the anchor's range releases its locks a round trip earlier."""

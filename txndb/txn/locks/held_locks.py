@@ -6,6 +6,7 @@ import asyncio
 from bisect import bisect_left
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import islice
 
 from txndb.errors import UnavailableError, reasons
 from txndb.primitives.ids import Timestamp
@@ -41,18 +42,20 @@ async def recheck_loss(
 
 
 async def list_reads(attempt: Attempt) -> list[LockedSpan]:
-    """Return the locks on the spans and keys that the transaction has only read."""
-    locked_spans = attempt.footprint.spans
-    read_spans: list[LockedSpan] = []
-    for first in range(0, len(locked_spans), CHECKED_LOCKS_MAX):
-        if first:
-            await asyncio.sleep(0)  # Locks that cannot escalate may be very many.
-        page = locked_spans[first : first + CHECKED_LOCKS_MAX]
+    """Return all locks that no prepare record will hold: those on spans, and those on keys that are not written.
+
+    They include the exclusive locks that were taken without a read, such as those on existence keys (rule M4).
+    """
+    locks = attempt.footprint.all_locks()
+    unwritten: dict[LockedSpan, None] = {}
+    while page := list(islice(locks, CHECKED_LOCKS_MAX)):
         writes = attempt.buffer.values_at(None, [start for start, end, _ in page if end is None])
-        read_spans += [
-            (start, end, token) for start, end, token in page if end is not None or start not in writes
-        ]
-    return read_spans
+        for start, end, token in page:
+            if end is not None or start not in writes:
+                unwritten[start, end, token] = None
+        if len(page) == CHECKED_LOCKS_MAX:
+            await asyncio.sleep(0)  # Locks that cannot escalate may be very many.
+    return list(unwritten)
 
 
 async def validate_reads(
@@ -105,7 +108,7 @@ async def transfer(sender: Sender, attempt: Attempt, successor: api.TxnMeta) -> 
 
     await split_and_send(
         sender,
-        attempt.footprint.all_locks(),
+        list(attempt.footprint.all_locks()),
         split_locks,
         send,
         deadline_us=deadline_us,

@@ -33,7 +33,7 @@ from txndb.txn.buffer.memtable import bytes_of
 from txndb.txn.dispatch import RangeMoved, send_to_first_range, split_and_send, split_keys
 from txndb.txn.gateway import Gateway
 from txndb.txn.locked_values import READ_KEYS_MAX
-from txndb.txn.locks import yielding
+from txndb.txn.locks import withdrawal, yielding
 from txndb.txn.locks.escalation import limit_locks, uncounted_records
 from txndb.txn.locks.held_locks import recheck_loss
 
@@ -266,7 +266,7 @@ class Locker:
         if response.is_escalated:
             self.record_escalated(descriptor, response.token, (min(keys), max(keys) + b"\0"), mode)
         else:
-            # The prepare checks the keys that are only written, so the first and the last suffice to locate the locks.
+            # `exclusive` lists all keys that are locked without a read, so two of them suffice to locate the locks.
             recorded_keys = row_keys if request.want_values else dict.fromkeys((keys[0], keys[-1]))
             self.record_spans(descriptor, response.token, zip(recorded_keys, repeat(None)))
             self.record_mode(response.token, keys, mode)
@@ -310,8 +310,8 @@ class Locker:
     async def send(self, key: bytes, request: compat.LockRequest, deadline_us: int) -> api.Response:
         """Send a lock request to the leaseholder of `key`, and note it as pending for deadlock detection.
 
-        If the request is canceled or gets no usable answer, the leaseholder may still queue or grant it. So its key is
-        recorded for release at the end of the transaction.
+        If the request is canceled or gets no usable answer, the leaseholder may still queue or grant it, so it is
+        withdrawn (rule K14).
 
         If the attempt has yielded, the answer comes from its snapshot. The caller must record granted locks before it
         awaits anything else, because only the recorded ones are validated or reclaimed (rules K10, Y3).
@@ -330,7 +330,10 @@ class Locker:
                 response = await recheck_loss(gateway.sender, self.attempt, key, request.token, response)
             if not self.attempt.yielding.read_ts:
                 return response
-        except (asyncio.CancelledError, UnavailableError, AnswerTooLargeError):
+        except (asyncio.CancelledError, UnavailableError):
+            withdrawal.abandon(gateway, self.attempt, key, withdrawal.span_of(request))
+            raise
+        except AnswerTooLargeError:  # The caller asks for the same locks again, in parts.
             self.attempt.footprint.add_stray(key)
             raise
         except TxndbError:

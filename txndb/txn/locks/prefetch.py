@@ -16,6 +16,7 @@ from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, existence_key_of, without_existence_keys
 from txndb.releases.versions import Since
 from txndb.txn.dispatch import split_and_send, split_keys
+from txndb.txn.locks import withdrawal
 from txndb.txn.locks.held_locks import recheck_loss
 from txndb.txn.locks.locking import Locker
 from txndb.txn.locks.unlocking import release_unused_since
@@ -42,7 +43,7 @@ async def prefetch(locker: Locker, keys: Sequence[bytes], parents: Sequence[byte
         return True
     sender = gateway.sender
     before = footprint.position()
-    asked_keys: list[bytes] = []
+    asked_parts: list[Sequence[bytes]] = []
 
     async def send(descriptor: RangeDescriptor, part: Sequence[bytes]) -> bool:
         request = api.Prefetch(
@@ -53,7 +54,7 @@ async def prefetch(locker: Locker, keys: Sequence[bytes], parents: Sequence[byte
             no_wound=attempt.waits.no_wound,
             statement_id=attempt.waits.statement_id,
         )
-        asked_keys.append(part[0])
+        asked_parts.append(part)
         response = await sender.send(part[0], request, sender.deadline_us())
         if type(response) is api.Wounded:
             response = await recheck_loss(sender, attempt, part[0], request.token, response)
@@ -65,8 +66,8 @@ async def prefetch(locker: Locker, keys: Sequence[bytes], parents: Sequence[byte
     try:
         answers = await split_and_send(sender, list(modes), split_keys, send, concurrent_if=sender.is_remote)
     except BaseException:
-        for key in asked_keys:
-            footprint.add_stray(key)
+        for part in asked_parts:
+            withdrawal.abandon(gateway, attempt, part[0], withdrawal.span_around(part))
         raise
     is_granted = all(answers)
     if not is_granted and any(answers):

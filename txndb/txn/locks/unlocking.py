@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import chain
 
 from txndb.errors import reasons
 from txndb.primitives.ids import Token
@@ -21,8 +22,9 @@ from txndb.resources.limits import GET_KEYS_MAX
 from txndb.txn.api import LockMark, Span
 from txndb.txn.attempt import Attempt
 from txndb.txn.dispatch import split_and_send, split_locks, unless_moved
-from txndb.txn.footprint import LockedSpan, Locks
+from txndb.txn.footprint import LockedSpan, Locks, as_spans
 from txndb.txn.gateway import Gateway
+from txndb.txn.locks import withdrawal
 from txndb.txn.routing import Sender
 
 
@@ -56,6 +58,26 @@ async def downgrade_since(
             await _send_downgrades(
                 sender, attempt, _spans_by_token(shared, footprint.shared), span_mode=SHARED
             )
+    if footprint.abandoned:
+        await _release_abandoned(sender, attempt)
+
+
+async def _release_abandoned(sender: Sender, attempt: Attempt) -> None:
+    """Release whatever the attempt's abandoned requests have got (rule K14).
+
+    The gateway does not know which locks those are. So it releases all locks in their spans that it has not recorded.
+    """
+    footprint = attempt.footprint
+    spans = footprint.abandoned
+    footprint.abandoned = ()
+    for start, end, token in await withdrawal.withdraw(sender, attempt, spans):
+        assert end is not None
+        in_any_mode = chain(footprint.all_locks(), as_spans(footprint.shared))
+        for mode, recorded in ((EXCLUSIVE, as_spans(footprint.exclusive)), (SHARED, in_any_mode)):
+            kept = sorted((low, high or low + b"\0") for low, high, _ in recorded)
+            unrecorded = [(low, high, token) for low, high in _subtract([(start, end)], kept)]
+            with _failing_if_interrupted(attempt):
+                await _send_downgrades(sender, attempt, unrecorded, span_mode=mode, sweeps=True)
 
 
 async def release_unused_since(gateway: Gateway, attempt: Attempt, mark: LockMark) -> None:
@@ -100,10 +122,12 @@ async def _send_downgrades(
     *,
     span_mode: int = EXCLUSIVE,
     still_read: Container[bytes] = (),
+    sweeps: bool = False,
 ) -> None:
     """Ask the leaseholders to release `locks`, but to keep a shared lock on the single keys in `still_read`.
 
-    The spans are locked in `span_mode`. The footprint must have forgotten all these locks already (rule Y3).
+    The spans are locked in `span_mode`. The footprint must have forgotten all these locks already (rule Y3). See
+    `api.DowngradeLocks` for `sweeps`.
     """
     footprint = attempt.footprint
     waits = attempt.waits
@@ -121,6 +145,7 @@ async def _send_downgrades(
                 shared=[],
                 freed=[],
                 spans=[],
+                sweeps=sweeps,
             )
             for start, end, _ in part[first : first + GET_KEYS_MAX]:
                 if end is not None:
