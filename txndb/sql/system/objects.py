@@ -369,8 +369,12 @@ def _generation(view: View, column: ColumnDesc) -> str:
 
 
 def has_default(column: ColumnDesc) -> bool:
-    """Whether pg_attrdef shows the column. DEFAULT NULL is no default, except where a length or precision applies."""
-    is_null = column.default is not None and column.default.tree == ALWAYS_NULL.tree and column.typmod < 0
+    """Whether pg_attrdef shows the column.
+
+    DEFAULT NULL is no default, except where a length or precision applies, or where it overrides a domain's default.
+    """
+    is_plain = column.typmod < 0 and not column.domain_id
+    is_null = is_plain and column.default is not None and column.default.tree == ALWAYS_NULL.tree
     return bool(column.generated or column.default) and not (column.identity or column.hidden or is_null)
 
 
@@ -488,6 +492,7 @@ def index_definition(
     distinct += _with_clause(index)
     if index.where >= 0:
         distinct += f" WHERE {held_text(context, table, index.where, pretty)}"
+    schema = "pg_temp" if schema and schema == context.info.temporary else schema
     prefix = f"{quote_ident(schema)}." if schema else ""
     on = "ONLY " * bool(table.strategy) + prefix + quote_ident(table.name)
     return f"CREATE {unique}INDEX {quote_ident(index.name)} ON {on} USING {index.method} ({keys}){distinct}"
@@ -659,7 +664,7 @@ def _table_constraints(view: View) -> Iterator[Row]:
                 "contype": "c",
                 "conenforced": check.enforced,
                 "convalidated": check.valid,
-                "conkey": [at + 1 for at in check.expression.own_columns],
+                "conkey": [at + 1 for at in check.expression.own_columns] or None,
                 "conislocal": check.local,
                 "connoinherit": check.no_inherit,
                 "coninhcount": len(parents_with_check(view.catalog, table, check.name)),

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from txndb.errors import sql_error
+from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.query.current_of import hidden_keys
 from txndb.sql.binder.query.from_clause import bind_from
@@ -420,8 +420,7 @@ class SelectBinder:
             plan, self.claims = bind_locking(self.queries, self.query, plan, self.scope)
         plan = self._bind_keys_for_subqueries(plan)
         targets = self._targets()
-        if self.st.resolving(select):
-            self._bind_windows()
+        window_keys = self._bind_windows() if select.windows else []
         if select.distinct and not select.distinct_on:
             for target in targets:
                 fns.must_compare(target.expr.type, start_of(target.node))
@@ -433,7 +432,7 @@ class SelectBinder:
         exprs = [t.expr for t in targets] + [i.expr for i in items] + on
         exprs += [having] if having is not None else []
         stored_rows = None
-        if grouped or self.exprs.for_subqueries or any(map(needs_grouping, exprs)):
+        if grouped or self.exprs.for_subqueries or any(map(needs_grouping, exprs + window_keys)):
             what = "GROUP BY clause" if select.group_by else "HAVING clause"
             self._must_not_lock(what if grouped else "aggregate functions")
             plan, exprs = self._group(plan, targets, exprs)
@@ -498,18 +497,24 @@ class SelectBinder:
             self.exprs.bound_keys[key] = key, self._group_key(key, [])
         return plan
 
-    def _bind_windows(self) -> None:
-        """Resolve all names in the WINDOW clause, including those of windows that no call uses."""
+    def _bind_windows(self) -> list[Expr]:
+        """Bind the WINDOW clause, and return its expressions.
+
+        Even in a window that no call uses, a parameter gets its type and an aggregate makes the query grouped. A
+        mistake in such a window is an error only in a definition that is to be stored.
+        """
         exprs = self.queries.exprs(self.scope, "window definitions", aggregates=True)
+        bound = []
         for spec in (window.spec for window in self.select.windows):
             bounds = (spec.frame.start, spec.frame.end) if spec.frame else ()
-            for key in (
-                *spec.partition_by,
-                *(key.expr for key in spec.order_by),
-                *(b.offset for b in bounds if b),
-            ):
-                if key is not None:
-                    exprs.bind(key)
+            offsets = (one.offset for one in bounds if one and one.offset)
+            for key in (*spec.partition_by, *(key.expr for key in spec.order_by), *offsets):
+                try:
+                    bound.append(exprs.bind(key))
+                except SqlError:
+                    if self.st.resolving(self.select):
+                        raise
+        return bound
 
     def _must_not_lock(self, what: str) -> None:
         if self.query.locking:

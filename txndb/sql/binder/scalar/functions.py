@@ -354,6 +354,8 @@ def make_function(
         if found.columns:
             raise FeatureNotSupportedError(f"{name}() returns a set, which is supported in FROM only")
         return _catalog_call(st, name, args, found)
+    if name == "xmlparse" and args:
+        args = [_as_xml_text(st, args[0]), *args[1:]]
     if not variadic:
         args = _with_nationals(st, args, lambda types: builtin.resolve_function(name, types))
     actual = [arg.type for arg in args]
@@ -366,6 +368,14 @@ def make_function(
     if st.resolver and name == call.type.name and len(args) == 1 and call.args[0].type == UNKNOWN:
         st.resolver.note_constant(getattr(args[0], "position", 0), call.type)  # `date('…')` is a cast
     return call
+
+
+def _as_xml_text(st: BindContext, operand: Expr) -> Expr:
+    """Convert the operand of XMLPARSE, which takes a value of any type as its text."""
+    if operand.type.category in ("S", "X"):
+        return operand
+    st.check_storable("XMLPARSE of a value that is not a string", Since.PARSING_ANY_TYPE)
+    return coerce(st, operand, TEXT, Coercion.ASSIGNMENT)
 
 
 def _catalog_call(st: BindContext, name: str, args: list[Expr], found: CatalogFunction) -> Expr:

@@ -23,7 +23,7 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.not_nulls import domain_not_null
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.expressions.definitions import define_check, define_default
+from txndb.sql.ddl.expressions.definitions import define_check, define_default, define_new_default
 from txndb.sql.ddl.index_data.backfill import each_row
 from txndb.sql.ddl.index_data.index_columns import row_codegen
 from txndb.sql.ddl.objects.collations import named_collation, with_collation
@@ -73,7 +73,8 @@ def _constrained(c: DdlContext, domain: TypeDesc, constraint: ast.Constraint) ->
             return replace(domain, not_null=True, not_null_constraint=NotNullDesc(name) if name else None)
         case ast.DefaultValue():
             column = ColumnDesc(0, domain.name, domain.base_oid, domain.typmod)
-            return replace(domain, default=define_default(c.statement(), column, constraint.expr))
+            define = define_default if domain.domain_id else define_new_default
+            return replace(domain, default=define(c.statement(), column, constraint.expr))
         case ast.Check():
             expression = define_check(c.statement(), domain, constraint.expr)
             taken = {check.name for check in domain.checks}

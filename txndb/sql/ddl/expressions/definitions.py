@@ -144,6 +144,16 @@ def define_default(st: BindContext, column: ColumnDesc, expr: ast.Expr) -> Defin
     return _define_closed(st, expr, bind)
 
 
+def define_new_default(st: BindContext, column: ColumnDesc, expr: ast.Expr) -> Definition | None:
+    """Define a default that a statement declares. As in PostgreSQL, a plain NULL is the same as no default."""
+    definition = define_default(st, column, expr)
+    constant = expr.arg if isinstance(expr, ast.Cast) else expr
+    if isinstance(constant, ast.Literal) and constant.value is None and not column.domain_id:
+        if column.typmod < 0 and isinstance(bind_default(st, column, expr), Const):
+            return None
+    return definition
+
+
 def define_argument_default(st: BindContext, argument: ArgumentDesc, expr: ast.Expr) -> Definition:
     def bind(syntax: ast.Expr) -> None:
         value = ExprBinder(st, Scope(), no_rows, clause="DEFAULT expressions").bind(syntax)
@@ -205,11 +215,11 @@ def define_body(st: BindContext, function: FunctionDesc, text: str) -> Definitio
 def with_drafts_defined(c: DdlContext, table: TableDesc) -> TableDesc:
     """Return the table with each unbound expression (`Draft`) bound. Its columns must have their final positions."""
 
-    def defined(part: Any, field: str, draft: Definition) -> Definition:
+    def defined(part: Any, field: str, draft: Definition) -> Definition | None:
         if not isinstance(draft, Draft):
             return draft
         if field == "default":
-            return define_default(c.statement(), part, draft.syntax)
+            return define_new_default(c.statement(), part, draft.syntax)
         if isinstance(part, CheckDesc):
             return define_check(c.statement(), table, draft.syntax)
         if isinstance(part, ColumnDesc) and not part.hidden:

@@ -12,7 +12,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, holds_index_expression
 from txndb.sql.catalog.not_nulls import with_stored_not_nulls
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.expressions.definitions import define_default, unlocated
+from txndb.sql.ddl.expressions.definitions import define_new_default, unlocated
 from txndb.sql.ddl.functions.triggers import enable_trigger
 from txndb.sql.ddl.index_data.index_columns import expression_name
 from txndb.sql.ddl.integrity import not_nulls
@@ -162,7 +162,7 @@ async def _set_default(c: DdlContext, table: TableDesc, action: ast.SetDefault) 
         message = f'column "{column.name}" of relation "{table.name}" is a generated column'
         raise sql_error(SqlState.SYNTAX_ERROR, message, hint=hint)
     with unlocated():
-        default = action.expr and define_default(c.statement(), column, action.expr)
+        default = action.expr and define_new_default(c.statement(), column, action.expr)
     return table.with_column(replace(column, default=default))
 
 

@@ -12,7 +12,7 @@ from txndb.sql.binder.modify.targets import simple_source
 from txndb.sql.binder.query.views import query_of_view
 from txndb.sql.catalog.descriptors import SequenceDesc, ViewDesc, undefined_column
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.expressions.definitions import define_default, unlocated
+from txndb.sql.ddl.expressions.definitions import define_new_default, unlocated
 from txndb.sql.ddl.relations.alter import alter_table
 from txndb.sql.ddl.schemas import find_object, rename
 from txndb.sql.parse import ast
@@ -65,7 +65,7 @@ def _altered(c: DdlContext, view: ViewDesc, action: ast.AlterAction) -> ViewDesc
             check_view_options(c, view)
         case ast.SetDefault(column=name, expr=expr) if name in columns:
             with unlocated():
-                default = expr and define_default(c.statement(), columns[name], expr)
+                default = expr and define_new_default(c.statement(), columns[name], expr)
             columns[name] = replace(columns[name], default=default)
         case ast.RenameColumn(old=name) if name in columns:
             if action.new in columns:

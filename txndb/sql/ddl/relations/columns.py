@@ -29,8 +29,8 @@ from txndb.sql.ddl.dependents import check_type_change, drop_objects
 from txndb.sql.ddl.expressions.definitions import (
     Draft,
     bind_generated,
-    define_default,
     define_generated,
+    define_new_default,
     unlocated,
     value_binder,
     with_drafts_defined,
@@ -59,7 +59,7 @@ from txndb.sql.ddl.relations.create import (
 )
 from txndb.sql.ddl.relations.exclusions import test_exclusions
 from txndb.sql.ddl.relations.indexes import classes_after
-from txndb.sql.ddl.relations.sequences import alter_owned
+from txndb.sql.ddl.relations.sequences import alter_owned, restart_new
 from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.executor.table import Row
 from txndb.sql.parse import ast
@@ -100,7 +100,9 @@ async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> 
     else:
         if isinstance(column.default, Draft):
             with unlocated():
-                column = replace(column, default=define_default(c.statement(), column, column.default.syntax))
+                column = replace(
+                    column, default=define_new_default(c.statement(), column, column.default.syntax)
+                )
         default = _own_default(c, column)
         each = default is not None and _is_for_each_row(column, default)
     if default is not None and not each:
@@ -121,6 +123,7 @@ async def _with_sequence(
 ) -> ColumnDesc:
     column, sequence = add_sequence(c, table, column, await c.new_oid(), set(), options)
     c.apply([sequence])
+    await restart_new(c, sequence, options)
     return column
 
 

@@ -46,7 +46,7 @@ from txndb.sql.ddl.partitioning.attach import join_parents, named_parents
 from txndb.sql.ddl.partitioning.keys import partitioned
 from txndb.sql.ddl.partitioning.merge_attributes import merged_columns
 from txndb.sql.ddl.placement.colocation import in_first_tablespace, interleaved
-from txndb.sql.ddl.relations.sequences import LIMITS, with_options
+from txndb.sql.ddl.relations.sequences import LIMITS, restart_new, with_options
 from txndb.sql.ddl.relations.statistics import copy_statistics
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.parse import ast
@@ -77,6 +77,7 @@ class _TableBuilder:
         self.checks: list[CheckDesc] = []
         self.foreign_keys: list[ast.ForeignKey] = []
         self.sequences: list[SequenceDesc] = []
+        self.sequence_options: dict[int, ast.SequenceOptions | None] = {}
         self.taken: set[str] = {name}
 
     def inherit(self, parents: list[TableDesc]) -> None:
@@ -88,6 +89,7 @@ class _TableBuilder:
     def with_sequence(self, column: ColumnDesc, options: ast.SequenceOptions | None = None) -> ColumnDesc:
         column, sequence = add_sequence(self.c, self, column, oid_of(next(self.ids)), self.taken, options)
         self.sequences.append(sequence)
+        self.sequence_options[sequence.id] = options
         return column
 
     def add_not_null(self, node: ast.TableNotNull) -> None:
@@ -192,9 +194,9 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
         _copy_constraints(table, like, source)
     for column in node.columns:
         for constraint in table_constraints(column):
-            _add_constraint(table, constraint, [column.name])
+            _add_constraint(table, constraint)
     for constraint in node.constraints:
-        _add_constraint(table, constraint, [])
+        _add_constraint(table, constraint)
     c.check_name_free(schema_id, name)
     keys = {index.name for index in (table.primary, *table.indexes) if index is not None}
     for check in table.checks:
@@ -204,6 +206,8 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
             )
     made = with_persistence(c, _finish(table), node.persistence)
     c.apply([made, *(with_persistence(c, one, node.persistence) for one in table.sequences)])
+    for sequence in table.sequences:
+        await restart_new(c, sequence, table.sequence_options[sequence.id])
     made = with_drafts_defined(c, made)
     if node.partition_by is not None:
         made = partitioned(c, made, node.partition_by)
@@ -516,13 +520,12 @@ def _copy_constraints(table: _TableBuilder, like: ast.LikeTable, source: TableDe
             table.indexes.append(made)
 
 
-def _add_constraint(table: _TableBuilder, node: ast.Constraint, columns: list[str]) -> None:
-    """Add a constraint to the new table. For a column constraint, `columns` holds that column's name."""
+def _add_constraint(table: _TableBuilder, node: ast.Constraint) -> None:
     match node:
         case ast.PrimaryKey() | ast.Unique():
             _key(table, node)
         case ast.Check():
-            _check(table, node, columns)
+            _check(table, node)
         case ast.ForeignKey():
             table.foreign_keys.append(node)
         case ast.TableNotNull():
@@ -587,11 +590,11 @@ def _key(table: _TableBuilder, node: ast.PrimaryKey | ast.Unique) -> None:
         table.indexes.append(index)
 
 
-def _check(table: _TableBuilder, node: ast.Check, columns: list[str]) -> None:
+def _check(table: _TableBuilder, node: ast.Check) -> None:
     taken = {check.name for check in table.checks}
     name = node.name
     if name is None:
-        columns = columns or check_columns(node.expr, [c.name for c in table.columns])
+        columns = check_columns(node.expr, [c.name for c in table.columns])
         name = check_name(table.name, columns, taken)
     elif name in taken:
         raise sql_error(

@@ -16,7 +16,13 @@ from txndb.sql.ddl.integrity.foreign_keys import DEFERRALS, add_foreign_key
 from txndb.sql.ddl.integrity.not_nulls import set_not_null
 from txndb.sql.ddl.lookup import column_of
 from txndb.sql.ddl.options import with_storage
-from txndb.sql.ddl.relations.create import choose_name, constraint_name, create_table, second_primary_key
+from txndb.sql.ddl.relations.create import (
+    choose_name,
+    constraint_name,
+    create_table,
+    numbered_apart,
+    second_primary_key,
+)
 from txndb.sql.ddl.relations.indexes import create_index, without_gist_class
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.exclusion import Exclusion
@@ -71,7 +77,7 @@ async def add_temporal_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey
         c.apply([table])
         kind, parts, suffix = "PRIMARY KEY", [table.name], "pkey"
     elif node.nulls_distinct:
-        kind, parts, suffix = "UNIQUE", [table.name, *node.columns, *node.include], "key"
+        kind, parts, suffix = "UNIQUE", [table.name, *numbered_apart([*node.columns, *node.include])], "key"
     else:
         raise FeatureNotSupportedError(
             "WITHOUT OVERLAPS with NULLS NOT DISTINCT is not supported", position=node.pos
@@ -104,7 +110,8 @@ async def add_exclusion(
         raise sql_error(
             SqlState.WRONG_OBJECT_TYPE, f"an exclusion constraint USING {method} supports only the = operator"
         )
-    parts = [table.name, *(output_name(one.expr).replace("?column?", "expr") for one in node.index.elements)]
+    keys = [output_name(one.expr).replace("?column?", "expr") for one in node.index.elements]
+    parts = [table.name, *numbered_apart([*keys, *node.index.include])]
     name = node.name or choose_name(c, table.schema_id, parts, "excl", table.constraint_names)
     on = ast.Name((c.catalog.descriptors[table.schema_id].name, table.name))
 

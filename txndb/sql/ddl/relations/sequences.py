@@ -37,7 +37,15 @@ async def create_sequence(c: DdlContext, node: ast.CreateSequence) -> str:
         c.needs("sequences with MINVALUE or CYCLE", node.pos)
     c.apply([made])
     _link_owner_column(c, made, None)
+    await restart_new(c, made, node.options)
     return "CREATE SEQUENCE"
+
+
+async def restart_new(c: DdlContext, sequence: SequenceDesc, options: ast.SequenceOptions | None) -> None:
+    """Set the first value of a sequence that the statement has created, if its options have RESTART with a value."""
+    if options is not None and isinstance(options.restart, int):
+        _check_position(sequence, options.restart)
+        await sequence_state(c).set(sequence, (options.restart, False))
 
 
 async def alter_sequence(c: DdlContext, node: ast.AlterSequence) -> str:
