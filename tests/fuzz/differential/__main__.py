@@ -8,20 +8,28 @@ from __future__ import annotations
 import argparse
 import sys
 from collections import Counter
+from collections.abc import Callable
 from contextlib import ExitStack, closing
+from functools import partial
 
 from tests.fuzz.differential.crossing import CrossingTrial
 from tests.fuzz.differential.exchanges import ExchangeTrial
+from tests.fuzz.differential.grammar.coverage import Coverage
+from tests.fuzz.differential.grammar.trial import GrammarTrial
 from tests.fuzz.differential.graphs import GraphTrial
 from tests.fuzz.differential.plans import PlanTrial
-from tests.fuzz.differential.servers import servers_by_seed
+from tests.fuzz.differential.servers import Servers, servers_by_seed
 from tests.fuzz.differential.shrink import TRIES_MAX
 from tests.fuzz.differential.trial import Trial
 from tests.support.fuzz.budget import parse_seeds
-from tests.support.postgres.server import temporary_postgres
+from tests.support.postgres.server import NEWEST_VERSION, REFERENCE_VERSION, temporary_postgres
 
 
-def _kinds_of_trial(options: argparse.Namespace) -> tuple[type[Trial], ...]:
+def _kinds_of_trial(
+    options: argparse.Namespace, coverage: Coverage
+) -> tuple[Callable[[Servers, int, Counter[str]], Trial], ...]:
+    if options.grammar:
+        return (partial(GrammarTrial, coverage=coverage),)
     if options.plans:
         return (PlanTrial,)
     if options.exchanges:
@@ -39,7 +47,9 @@ def main() -> int:
     parser.add_argument("--seeds", type=parse_seeds, required=True, help="such as 7, 1-500 or 3,20-29")
     parser.add_argument("--txndb", metavar="URL", help="a running txndb; by default one node is started")
     parser.add_argument(
-        "--postgres", metavar="URL", help="a running PostgreSQL 15; by default one is started"
+        "--postgres",
+        metavar="URL",
+        help="a running PostgreSQL 15, or 18 for --grammar; by default one is started",
     )
     parser.add_argument(
         "--tries", type=int, default=TRIES_MAX, help="how many scripts to try while shrinking"
@@ -48,6 +58,7 @@ def main() -> int:
     only.add_argument(
         "--plans", action="store_true", help="generate joins and subqueries over indexed tables"
     )
+    only.add_argument("--grammar", action="store_true", help="draw the productions of grammar.lark")
     only.add_argument("--exchanges", action="store_true", help="force the exchanges of distributed queries")
     only.add_argument("--graphs", action="store_true", help="generate only the graphs of foreign keys")
     only.add_argument(
@@ -58,19 +69,27 @@ def main() -> int:
     options = parser.parse_args()
     if options.graphs and (options.sharded or options.colocated):
         parser.error("--graphs cannot be used with --sharded or --colocated")
+    if options.grammar and (options.sharded or options.colocated):
+        parser.error("--grammar cannot be used with --sharded or --colocated")
     counts: Counter[str] = Counter()
+    coverage = Coverage()
+    version = NEWEST_VERSION if options.grammar else REFERENCE_VERSION
     different = []
     with ExitStack() as stack:
-        postgres_url = options.postgres or stack.enter_context(temporary_postgres())
-        trials = stack.enter_context(closing(servers_by_seed(postgres_url, options.seeds, options.txndb)))
+        postgres_url = options.postgres or stack.enter_context(temporary_postgres(version))
+        trials = stack.enter_context(
+            closing(servers_by_seed(postgres_url, options.seeds, options.txndb, version))
+        )
         for seed, servers in trials:
             servers.sharded = options.sharded
             servers.colocated = options.colocated
-            for kind in _kinds_of_trial(options):
+            for kind in _kinds_of_trial(options, coverage):
                 if difference := kind(servers, seed, counts).run():
                     different.append(seed)
                     print(f"-- seed {seed}: {difference.shrunk(servers, options.tries)}\n", flush=True)
                     break
+    if options.grammar:
+        print("\n".join(coverage.report()))
     for kind, count in counts.most_common():
         print(f"{count:8} {kind}")
     print(f"{len(different)} of {len(options.seeds)} seeds differ: {different}")

@@ -9,7 +9,7 @@ import tempfile
 from collections import Counter
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import zip_longest
 from pathlib import Path
 from typing import Final
@@ -20,7 +20,7 @@ import psycopg
 from tests.fuzz.differential.tree import POSTGRES, TXNDB, Node, Statement, sql
 from tests.fuzz.differential.values import FAMILIES
 from tests.support.fuzz.inspection import INSPECT, can_inspect
-from tests.support.postgres.server import NEWEST_VERSION, REFERENCE_VERSION, postgres_program
+from tests.support.postgres.server import NEWEST_VERSION, REFERENCE_VERSION, behaving_as, postgres_program
 from tests.support.sql import wire
 from txndb.tools.localcluster import LocalCluster
 
@@ -34,6 +34,8 @@ RUNTIME_ERRORS: Final = ("0A", "21", "22", "23", "27", "44")
 The servers may disagree within these classes, because SQL does not specify which row or constraint fails first.
 """
 DEFINITION_ERRORS: Final = (*RUNTIME_ERRORS, "2B", "42", "55")
+NOT_IN_BLOCK: Final = "25001"
+"""The SQLSTATE for a statement that cannot run in a transaction block, such as CREATE INDEX CONCURRENTLY."""
 MALFORMED_TIME: Final = {"22007", "22008", "22009", "22023"}
 """The SQLSTATEs for an invalid date or time. They count as equal, because one value often has several faults."""
 
@@ -100,6 +102,7 @@ class Reply:
     rows: tuple[tuple[str | None, ...], ...] = ()
     notices: frozenset[str] = frozenset()
     """The SQLSTATEs of the notices that a failed statement sent."""
+    names: tuple[str, ...] = field(default=(), compare=False)
 
     def __str__(self) -> str:
         return f"{self.error} {self.message}" if self.error else f"{self.tag} {self.types} {list(self.rows)}"
@@ -161,6 +164,8 @@ def _kind(statement: Statement, expected: Reply, actual: Reply) -> str:
     arrange = tuple if statement.ordered else Counter
     if arrange(expected.rows) != arrange(actual.rows):
         return "other rows"
+    if statement.named and expected.names != actual.names:
+        return f"the columns {actual.names} instead of {expected.names}"
     return SAME if expected.tag == actual.tag else "another command tag"
 
 
@@ -194,7 +199,12 @@ class Session:
                     notices=frozenset(code for _, code in outcome.notices),
                 )
         last = outcome.answers[-1]
-        return Reply("", "", last.tag, tuple(column.type_oid for column in last.columns), last.rows)
+        return Reply(
+            tag=last.tag,
+            types=tuple(column.type_oid for column in last.columns),
+            rows=last.rows,
+            names=tuple(column.name for column in last.columns),
+        )
 
     def query(self, text: str) -> Sequence[Sequence[str | None]]:
         """Return the rows of a statement that must succeed."""
@@ -279,6 +289,9 @@ class Servers:
         # PostgreSQL goes first, and commits only when it is known that txndb has not refused the statement.
         keep, undo = self.postgres.begin()
         expected, actual = self._send_to_postgres(statement, keep), Reply()
+        if expected.error == NOT_IN_BLOCK and keep == "COMMIT":
+            self.postgres.query(undo)
+            return compare(statement, self.postgres.send(text, params), self.txndb.send(text, params))
         reason = exclusion(BY_POSTGRES, text, expected)
         if expected.error == "42P17" and any(map(_is_stable_only_in_postgres, statement.node.descendants())):
             reason = STABLE_IN_POSTGRES
@@ -436,16 +449,15 @@ def connect(postgres_url: str, txndb_url: str) -> Iterator[Servers]:
 
 
 def servers_by_seed(
-    postgres_url: str, seeds: Sequence[int], txndb_url: str | None = None
+    postgres_url: str, seeds: Sequence[int], txndb_url: str | None = None, version: int = REFERENCE_VERSION
 ) -> Generator[tuple[int, Servers], None, None]:
     """Yield each seed with its servers. Without `txndb_url`, odd seeds get a node that spills to disk very early."""
     for parity, options in enumerate(((), TINY_SHARES)):
         if chosen := [seed for seed in seeds if seed % 2 == parity]:
             with ExitStack() as stack:
                 directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-                url = (
-                    txndb_url or stack.enter_context(LocalCluster(directory, 1, options=options)).nodes[0].url
-                )
+                cluster = LocalCluster(directory, 1, options=(*options, *behaving_as(version)))
+                url = txndb_url or stack.enter_context(cluster).nodes[0].url
                 servers = stack.enter_context(connect(postgres_url, url))
                 for seed in chosen:
                     yield seed, servers

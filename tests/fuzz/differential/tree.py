@@ -95,6 +95,8 @@ class Statement:
     reads_only: bool = False
     ordered: bool = False
     """Whether the statement has an ORDER BY that fixes its row order, so that the order is compared too."""
+    named: bool = False
+    """Whether the names of the result's columns are compared too."""
     one_error: bool = False
     """Whether the statement can fail in only one way, so that both servers must report the same SQLSTATE.
 

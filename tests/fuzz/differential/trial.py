@@ -126,14 +126,17 @@ class Trial:
         verdict = self.servers.run(statement)
         if verdict.differs:
             raise Difference([*self.script, statement], verdict)
+        self._count(statement, verdict)
+        self.script.append(statement)
+        return verdict.kind == SAME
+
+    def _count(self, statement: Statement, verdict: Verdict) -> None:
         self.counts[verdict.kind] += 1
         if verdict.kind == EXCLUDED:
             construct = re.sub(r" (of|from) .*", " …", verdict.actual.message)
             self.counts[f"{EXCLUDED}: {verdict.reason}{construct and ': '}{construct}"] += 1
         elif verdict.kind == SAME and statement.reads_only and not verdict.expected.rows:
             self.counts[EMPTY] += 1
-        self.script.append(statement)
-        return verdict.kind == SAME
 
     def _inspect(self) -> None:
         self._check(INSPECTION)

@@ -22,6 +22,7 @@ from tests.support.postgres.server import (
 
 MARKERS_BY_FIXTURE = {
     "postgres_url": "live_postgres",
+    "newest_postgres_url": "live_postgres",
     "peer_url": "live_postgres",
     "model_url": "live_postgres",
     "postgres_mode": "recorded",
@@ -77,6 +78,12 @@ def start_model() -> Iterator[Callable[[int], str]]:
 def postgres_url(start_model: Callable[[int], str]) -> str:
     """The URL of a temporary PostgreSQL 15 server."""
     return start_model(REFERENCE_VERSION)
+
+
+@pytest.fixture(scope="session")
+def newest_postgres_url(start_model: Callable[[int], str]) -> str:
+    """The URL of a temporary PostgreSQL 18 server."""
+    return start_model(NEWEST_VERSION)
 
 
 @pytest.fixture

@@ -1,0 +1,45 @@
+"""The differences that only the grammar's cases meet, and that docs/reference/differences.md lists."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+from tests.fuzz.differential.servers import Verdict
+from tests.fuzz.differential.tree import Statement
+
+REFUSED: Final = "PostgreSQL refuses the statement, and txndb is more lenient or finds another mistake"
+_VIOLATIONS: Final = ("21", "23", "27", "44")
+"""The classes of errors that txndb must not miss. It may skip a failing expression, or accept more than PostgreSQL."""
+_PATTERNS: Final = {
+    "TABLESAMPLE chooses other rows": r"other rows: .*TABLESAMPLE \w+\((?!(100|0)\))",
+    "PostgreSQL does not check that the condition of MERGE or of an arbiter is boolean": (
+        r"(42804 .*JOIN/ON must be type boolean|22P02 .*type boolean).*MERGE INTO"
+        r"|(42804 .*WHERE must be type boolean|22P02 .*type boolean).*ON CONFLICT \(.*\) WHERE .* DO "
+    ),
+    "ALTER INDEX has only the actions for indexes": r"42601 instead of success: .*ALTER INDEX",
+    "the key words of PostgreSQL 16 to 18 are not quoted": (
+        r"other rows: .*(TABLE|TO|INDEX|EXISTS) (json_\w+|merge_action)"
+    ),
+    "the signature length of a GiST index is not stored": r"other rows: .*siglen.* FROM pg_index [^;]*;$",
+    "DETACH PARTITION … CONCURRENTLY adds no check": r"other rows: .*DETACH PARTITION \S+ CONCURRENTLY.* pg_constraint",
+}
+"""Each pattern is matched against the kind of the difference, txndb's message, and the statements."""
+
+
+def known_difference(script: Sequence[Statement], verdict: Verdict) -> str:
+    """Return the reason why the replies to the last statement of a script may differ, or ""."""
+    if verdict.expected.error and not verdict.expected.error.startswith(_VIOLATIONS):
+        return REFUSED
+    if _has_repeated_key(verdict):
+        return "CREATE TABLE keeps keys that repeat each other"
+    line = f"{verdict.kind}: {verdict.actual.message} {' '.join(map(str, script))}"
+    return next((reason for reason, pattern in _PATTERNS.items() if re.match(pattern, line)), "")
+
+
+def _has_repeated_key(verdict: Verdict) -> bool:
+    """Whether txndb lists two keys on the same columns, and PostgreSQL has fewer constraints."""
+    definitions = (row[-1] or "" for row in verdict.actual.rows if row)
+    keys = [key[1] for text in definitions if (key := re.match(r"(?:UNIQUE|PRIMARY KEY) (.*)", text))]
+    return len(set(keys)) < len(keys) and len(verdict.expected.rows) < len(verdict.actual.rows)

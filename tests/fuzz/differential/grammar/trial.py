@@ -1,0 +1,211 @@
+"""Runs one seed: some examples as they are, some with each kind of operand, and some after random changes.
+
+The first two are divided among the seeds in turn, so any `SEEDS_PER_CYCLE` consecutive seeds draw every production and
+put every kind of operand in every place.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from functools import cache
+from itertools import chain
+from typing import Final
+
+from tests.fuzz.differential.grammar.cases import Case, Nesting, Storage, is_definition, is_query
+from tests.fuzz.differential.grammar.coverage import Coverage, places_and_kinds
+from tests.fuzz.differential.grammar.derivations import Derivation, Path
+from tests.fuzz.differential.grammar.examples import Example, examples, is_varied
+from tests.fuzz.differential.grammar.known_differences import known_difference
+from tests.fuzz.differential.grammar.operands import Kind
+from tests.fuzz.differential.grammar.probes import Probes
+from tests.fuzz.differential.grammar.tables import Tables
+from tests.fuzz.differential.grammar.unspecified import fails_on_its_own, other_replies, returns_equal_numbers
+from tests.fuzz.differential.grammar.variations import Variations
+from tests.fuzz.differential.servers import EXCLUDED, NOT_IN_BLOCK, SAME, Reply, Servers, Verdict, compare
+from tests.fuzz.differential.tree import Statement, sql
+from tests.fuzz.differential.trial import Difference, Trial, on_columns
+
+SEEDS_PER_CYCLE: Final = 20
+VARIED_EXAMPLES: Final = 40
+STEPS: Final = 5
+ATTEMPTS_PER_STEP: Final = 12
+ATTEMPTS_PER_OPERAND: Final = 100
+REFUSED_SHARE: Final = 0.04
+"""The share of the cases that PostgreSQL refuses which txndb gets too. It must not have an internal error."""
+PATIENCE_MS: Final = 500
+"""A case that takes PostgreSQL longer has an endless recursion, and txndb does not get it."""
+_CANCELED: Final = "57014"
+UNSPECIFIED: Final = "SQL leaves the result open"
+_BEGIN: Final = Statement(sql("BEGIN"))
+_ROLLBACK: Final = Statement(sql("ROLLBACK"))
+
+
+@cache
+def _uses_of_places() -> dict[str, list[tuple[Example, int, Path, Derivation]]]:
+    """Return the expressions of the examples by their place, each with its example, statement and path."""
+    uses: dict[str, list[tuple[Example, int, Path, Derivation]]] = {}
+    for example in examples():
+        for index, statement in enumerate(example):
+            for place, path, expression in statement.places() if is_varied(statement) else ():
+                uses.setdefault(place, []).append((example, index, path, expression))
+    return uses
+
+
+class GrammarTrial(Trial):
+    """Compares independent cases on the same tables. `coverage` gathers what they contain."""
+
+    def __init__(self, servers: Servers, seed: int, counts: Counter[str], coverage: Coverage) -> None:
+        super().__init__(servers, seed, counts)
+        self._turn = slice(seed % SEEDS_PER_CYCLE, None, SEEDS_PER_CYCLE)
+        self._coverage = coverage
+        self._tables = Tables(self.rng)
+        self._variations = Variations(self.rng)
+        self._is_committed = False
+        """Whether a case has changed the tables for good, because it cannot run in a transaction block."""
+
+    def _run(self) -> None:
+        self._set_up()
+        for example in examples()[self._turn]:
+            self._compare_case(Case(example))
+        for place, kind in places_and_kinds()[self._turn]:
+            self._put_operand(place, kind)
+        for _ in range(VARIED_EXAMPLES):
+            self._vary(self._new_case(self.rng.choice(examples())))
+
+    def _set_up(self) -> None:
+        for statement in self._tables.set_up():
+            self._check(statement)
+        self._is_committed = False
+
+    def _new_case(self, example: Example) -> Case:
+        return Case(example, self.rng.choice(list(Nesting)))
+
+    def _put_operand(self, place: str, kind: Kind) -> None:
+        """Compare the first case with an operand of a kind in a place that PostgreSQL accepts."""
+        messages: Counter[str] = Counter()
+        for _ in range(ATTEMPTS_PER_OPERAND):
+            example, index, path, old = self.rng.choice(_uses_of_places()[place])
+            operand = self._variations.operand(kind)
+            changed = self._variations.with_operand(example[index], path, old, operand)
+            case = self._new_case(example).with_statement(index, changed)
+            refusal = self._refusal(case)
+            if refusal is None:
+                self._compare_case(case)
+                return
+            messages[refusal.message] += 1
+        self._coverage.add_refusal(place, kind, messages.most_common(1)[0][0])
+        self._compare_refused(case, refusal)
+
+    def _vary(self, case: Case) -> None:
+        """Change a case several times. Queries are compared after each step, and the slower definitions at the end."""
+        is_slow = any(map(is_definition, case.derivations))
+        for _ in range(self.rng.randint(1, STEPS) if is_slow else STEPS):
+            if changed := self._step(case):
+                case = changed
+                if not is_slow:
+                    self._compare_case(case)
+        if is_slow:
+            self._compare_case(case)
+        elif self._refusal(view := replace(case, storage=Storage.VIEW)) is None:
+            if view.statements() != case.statements() and self.rng.random() < 0.5:
+                self._compare_case(view)
+
+    def _step(self, case: Case) -> Case | None:
+        """Return a variation of a case that PostgreSQL accepts, if one is found."""
+        index = self.rng.choice([at for at, statement in enumerate(case.derivations) if is_varied(statement)])
+        for statement in self._variations.attempts(case.derivations[index], ATTEMPTS_PER_STEP):
+            changed = case.with_statement(index, statement)
+            refusal = self._refusal(changed)
+            if refusal is None:
+                return changed
+            if refusal.error.startswith("23") or (self.rng.random() < REFUSED_SHARE):
+                self._compare_refused(changed, refusal)
+        return None
+
+    def _compare_refused(self, case: Case, refusal: Reply) -> None:
+        if refusal.error != _CANCELED:
+            self._compare_case(case)
+
+    def _refusal(self, case: Case) -> Reply | None:
+        """Run a case on PostgreSQL alone, undo it, and return its error if it has one."""
+        postgres = self.servers.postgres
+        postgres.query(f"BEGIN; SET LOCAL statement_timeout = {PATIENCE_MS}")
+        replies = (postgres.send(*statement.written()) for statement in case.statements())
+        refusal = next((reply for reply in replies if reply.error), None)
+        postgres.query("ROLLBACK")
+        return refusal
+
+    def _compare_case(self, case: Case) -> None:
+        """Run a case on both servers, compare its replies and effects, and undo it."""
+        statements = case.statements(for_shrinking=True)
+        if len(statements) == 1 and statements[0].reads_only:
+            query = statements[0]
+            variant = self.rng.choice(
+                (query, query, on_columns(query), replace(self._steered(query), bind=True))
+            )
+            self._judge(case, [], [variant])
+        elif (refusal := self._refusal(case)) and refusal.error == NOT_IN_BLOCK:
+            self._is_committed = True
+            self._judge(case, [], statements)
+            self.servers.reset()
+            self.script.clear()
+            self._set_up()
+        else:
+            self._judge(case, [_BEGIN], statements)
+
+    def _probes(self, case: Case) -> Iterator[Statement]:
+        if all(map(is_query, case.derivations)):
+            return
+        probes = Probes(self.servers, " ".join(map(str, case.derivations)))
+        if any(map(is_definition, case.derivations)):
+            yield from probes.catalog()
+            yield from probes.behavior(self.rng)
+        else:
+            yield from probes.contents()
+
+    def _judge(self, case: Case, beginning: Sequence[Statement], statements: Sequence[Statement]) -> None:
+        """Compare a case's statements and then its probes. Raise a difference that has no excuse."""
+        for statement in beginning:
+            self.servers.run(statement)
+        script: list[Statement] = []
+        for statement in chain(statements, self._probes(case)):
+            script.append(statement)
+            verdict = self.servers.run(statement)
+            if verdict.differs or verdict.kind == EXCLUDED:
+                break
+            self._count(statement, verdict)
+            if verdict.kind != SAME and len(script) <= len(statements):
+                break
+        else:
+            self._coverage.add(case.derivations)
+        if beginning:
+            self.servers.run(_ROLLBACK)
+        if verdict.differs:
+            verdict = self._excused(case, script, verdict)
+            if verdict.differs:
+                raise Difference([*self.script, *beginning, *script], verdict)
+            self._count(statement, verdict)
+        elif verdict.kind == EXCLUDED:
+            self._count(statement, verdict)
+
+    def _excused(self, case: Case, script: Sequence[Statement], verdict: Verdict) -> Verdict:
+        """Return an exclusion if a difference is documented or SQL allows it, and otherwise the same verdict."""
+        if verdict.actual.error.startswith(("XX", "08")):
+            return verdict
+        reason = known_difference(script, verdict)
+        if not reason and not self._is_committed and self._is_unspecified(case, script, verdict):
+            reason = UNSPECIFIED
+        return replace(verdict, kind=EXCLUDED, reason=reason, actual=Reply()) if reason else verdict
+
+    def _is_unspecified(self, case: Case, script: Sequence[Statement], verdict: Verdict) -> bool:
+        last = script[-1]
+        if compare(replace(last, ordered=False), verdict.expected, verdict.actual).differs:
+            last = replace(last, ordered=False)
+        if returns_equal_numbers(script, verdict):
+            return True
+        if fails_on_its_own(self.servers.postgres, case, verdict.actual.error):
+            return True
+        replies = other_replies(self.servers.postgres, self._tables, case, script)
+        return any(compare(last, verdict.expected, reply).kind == verdict.kind for reply in replies)
