@@ -261,3 +261,7 @@ class Since:
     """A parallel commit's prepare record holds the locks on the existence keys of its writes (rule M8)."""
     WITHDRAWN_REQUESTS: Final = 22
     """A gateway can withdraw a lock request, and release whatever it may have got (rule K14)."""
+    CANONICAL_ARBITERS: Final = 22
+    """A stored ON CONFLICT may spell its index differently, or select it by a parameter."""
+    IMMUTABLE_BODIES: Final = 22
+    """Indexes, generated columns and partition keys may use simple SQL functions that are not marked IMMUTABLE."""

@@ -79,7 +79,7 @@ def _behavior(function: FunctionDesc) -> tuple[object, ...]:
         function.language,
         function.body,
         function.strict,
-        function.volatility,
+        function.effective_volatility,
         function.settings,
         function.is_corrected,
         tuple(argument.type_oid for argument in (*function.arguments, function.result)),

@@ -40,6 +40,7 @@ from txndb.sql.catalog.store import ROWID_KEY, decode_counter, is_descriptor_key
 from txndb.sql.catalog.virtual import VirtualSchemas
 from txndb.sql.ddl.compat import resolve_catalog, store_changes
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.functions.simple_functions import follow_function_bodies
 from txndb.sql.ddl.part_oids import assign_part_oids
 from txndb.sql.ddl.relations.recursion.clones import follow_parents
 from txndb.sql.executor.sequences.counter import without_source
@@ -172,6 +173,7 @@ async def publish_objects(
     await renumber_columns(c, selection, ids)
     await renumber_large_objects(c.txn, selection, ids)
     await follow_changed_functions(c, selection.source, ids, selection.single_tables)
+    follow_function_bodies(c, before)
     await validate_outer_keys(c, selection, ids)
     store_changes(c, before)
     # Partitions may have been restored without their parents.

@@ -1195,6 +1195,17 @@ class FunctionDesc(_InSchema, frozen=True, tag="function"):
     acl: Acl | None = None
     is_corrected: bool = False
     """Whether the body was stored since `Since.CORRECTED_EXPRESSIONS`. An index may hold an older one's results."""
+    has_immutable_body: bool = False
+    """Whether it counts as immutable although it is not marked so (`ddl.functions.simple_functions`)."""
+
+    @property
+    def is_immutable(self) -> bool:
+        return self.volatility == "i" or self.has_immutable_body
+
+    @property
+    def effective_volatility(self) -> str:
+        """The volatility with which it is called. The catalog shows the declared `volatility`."""
+        return "i" if self.has_immutable_body else self.volatility
 
     @property
     def inputs(self) -> list[ArgumentDesc]:

@@ -25,6 +25,7 @@ from txndb.sql.ddl.derived_types.range_types import create_range
 from txndb.sql.ddl.expressions.session_values import check_session_values
 from txndb.sql.ddl.functions.aggregates import create_aggregate
 from txndb.sql.ddl.functions.routines import alter_routine, create_routine, drop_routines
+from txndb.sql.ddl.functions.simple_functions import follow_function_bodies
 from txndb.sql.ddl.functions.triggers import alter_trigger, create_trigger, drop_trigger
 from txndb.sql.ddl.index_data.backfill import check_entries_stay
 from txndb.sql.ddl.integrity.not_nulls import check_not_nulls
@@ -221,6 +222,7 @@ async def _update_dependents(c: DdlContext, before: Catalog, node: ast.Statement
     check_colocated_tables(c, before)
     check_entries_stay(c, before)
     check_session_values(c, before)
+    follow_function_bodies(c, before)
     check_reference_tables(c, before)
     check_partition_key_types(c, before)
     collations.record_collation_versions(c, before)

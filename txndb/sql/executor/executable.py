@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from itertools import islice
-from math import dist
 from typing import Any, Final, TypeVar
 
 from txndb.errors import InternalError
@@ -312,14 +311,15 @@ class PlanVariants:
         signature = choices.signature(x.params, x.env, locking)
         if (found := plans.get(signature)) is not None and not choices.plans_each_time:
             return found
-        if len(plans) >= VARIANTS_MAX and not choices.plans_each_time:
-            return plans[min(plans, key=partial(dist, signature))]
+        is_kept = len(plans) < VARIANTS_MAX and not choices.plans_each_time
+        if len(plans) >= VARIANTS_MAX and (nearest := choices.nearest(signature, plans)) is not None:
+            return plans[nearest]
 
         def make() -> Executable:
             return Executable(x.catalog.tracking(None), choices.custom(info, x.env, x.params, locking))
 
         made = await interruptible(partial(make))
-        if not choices.plans_each_time:
+        if is_kept:
             plans[signature] = made
             self._generic.may_run_by_key |= made.by_key is not None
         return made

@@ -19,11 +19,13 @@ from txndb.sql.optimizer.conditions import may_fail
 from txndb.sql.optimizer.context import ALL_ROWS, Order, PlanContext, Wanted
 from txndb.sql.optimizer.index_bounds import IndexMatch, match_index, provided_order
 from txndb.sql.optimizer.index_expressions import inverted_searches, is_implied, predicate_of, wants_constants
+from txndb.sql.optimizer.index_spellings import respelled
 from txndb.sql.optimizer.key_limits import find_key_limits
 from txndb.sql.optimizer.nearest import vector_index
 from txndb.sql.optimizer.properties import by_position, constant_columns, ids_of
 from txndb.sql.optimizer.restrictions import Restriction, RestrictionFinder, RestrictionKind
 from txndb.sql.optimizer.sorting import LIMIT_DEFAULT, cost_with_sort
+from txndb.sql.plan.canonical import late_constants
 from txndb.sql.plan.expr import Col, Expr, Or, columns_of, conjuncts
 from txndb.sql.plan.logical import Scan
 from txndb.sql.plan.physical import (
@@ -165,6 +167,10 @@ class AccessPaths:
                 )
                 candidates.append((path, match.remaining(conditions)))
         return min(candidates, key=lambda pair: pair[0].cost, default=None)
+
+    @property
+    def finds_single_row(self) -> bool:
+        return bool(self._single_row_matches)
 
     @cached_property
     def _single_row_matches(self) -> list[IndexMatch]:
@@ -463,6 +469,19 @@ class AccessPaths:
         return (total, IndexCombination("AND", tuple(members), rows)) if len(members) > 1 else None
 
 
+def access_paths(context: PlanContext, scan: Scan) -> AccessPaths:
+    """Return the ways to read a table, including those through indexes that the filters spell differently."""
+    if not (scan.expressions and scan.filters):
+        return AccessPaths(context, scan)
+    paths = AccessPaths(context, respelled(scan))
+    # A look-up of one row cannot be improved, so it is spared the decisions of each execution.
+    if paths.finds_single_row or not any(
+        map(late_constants, (*scan.filters, *dict(scan.expressions).values()))
+    ):
+        return paths
+    return AccessPaths(context, respelled(scan, context))
+
+
 class PathsByScan(dict[Scan, AccessPaths]):
     """The access paths of each scan, which are listed once in a run of the planner."""
 
@@ -470,7 +489,7 @@ class PathsByScan(dict[Scan, AccessPaths]):
         self._context = context
 
     def __missing__(self, scan: Scan) -> AccessPaths:
-        paths = self[scan] = AccessPaths(self._context, scan)
+        paths = self[scan] = access_paths(self._context, scan)
         return paths
 
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from txndb.sql.binder.query.current_of import cursor_key_in_child
 from txndb.sql.binder.query.inheritance import stored_row
 from txndb.sql.optimizer import costs
-from txndb.sql.optimizer.access_paths import AccessPaths
+from txndb.sql.optimizer.access_paths import access_paths
 from txndb.sql.optimizer.conditions import equality
 from txndb.sql.optimizer.context import PlanContext, Wanted, above
 from txndb.sql.optimizer.key_limits import with_child_key
@@ -117,7 +117,7 @@ def _plan_child(context: PlanContext, scan: Scan, child: Scan, wanted: Wanted) -
         wait_policy=scan.wait_policy,
         expressions=tuple((col, fold(expr)) for col, expr in child.expressions),
     )
-    below = AccessPaths(context, child).best(replace(wanted, nearest=None) if late_filters else wanted)
+    below = access_paths(context, child).best(replace(wanted, nearest=None) if late_filters else wanted)
     cells = _output_exprs(scan, needed)
     cells[-2] = Const(oid.type, child.table.id)
     if stored.id in needed:

@@ -14,7 +14,7 @@ from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.optimizer import costs
 from txndb.sql.optimizer.false_statistics import falsified
 from txndb.sql.optimizer.selectivity import Estimator
-from txndb.sql.optimizer.values import Values
+from txndb.sql.optimizer.values import Decision, Values
 from txndb.sql.plan.expr import OUTER_PARAM, Col
 from txndb.sql.plan.logical import Logical
 from txndb.sql.plan.physical import NearestSearch, Physical, ProjectRows
@@ -57,11 +57,12 @@ class PlanContext:
         params: Sequence[Datum] | None = None,
         *,
         locking: bool = False,
+        decisions: list[Decision] | None = None,
     ) -> None:
         self.settings = info.planner_settings
         self.locking = locking
         """Whether every read takes locks, as it does in a serializable read-write transaction."""
-        self.estimator = Estimator(Values(params, env))
+        self.estimator = Estimator(Values(params, env, decisions))
         self.has_choices = False
         """Whether other estimates might have led to another plan."""
         self.outer_count = 0

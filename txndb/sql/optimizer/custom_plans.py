@@ -7,11 +7,14 @@ orders of magnitude, and that agree on whether reads take locks, share a custom 
 physical planning, never the binding or the rewrite rules.
 
 If a query's first values are known when it is planned, their custom plan takes the place of the generic one.
+
+The first plan also records decisions (`values.Decision`). If there are any, only custom plans run.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from math import dist
 from typing import Final
 
 from txndb.primitives.datum import Datum
@@ -40,7 +43,10 @@ class PlanChoices:
         self.generic_signature: Signature | None = None if self._estimates else (context.locking,)
         """The `signature` of the executions that can use the generic plan, or None if all need a custom plan."""
         values = context.estimator.values
-        if values.params is not None:
+        self._decisions = values.decisions
+        if self._decisions:
+            self.generic_signature = None
+        elif values.params is not None:
             self.generic_signature = self.signature(values.params, values.env, context.locking)
 
     def is_current(self, info: SessionInfo) -> bool:
@@ -60,8 +66,18 @@ class PlanChoices:
 
     def signature(self, params: Sequence[Datum], env: EvalContext, locking: bool) -> Signature:
         """Return a value that is equal for executions that can share a plan."""
-        return (locking, *[estimate.magnitude(params, env) for estimate in self._estimates])
+        magnitudes = (locking, *[estimate.magnitude(params, env) for estimate in self._estimates])
+        if not self._decisions:
+            return magnitudes
+        return (*magnitudes, *[decision.result(params, env) for decision in self._decisions])
+
+    def nearest(self, signature: Signature, others: Iterable[Signature]) -> Signature | None:
+        """Return the most similar of some signatures whose plan is correct for an execution, if there is one."""
+        end = 1 + len(self._estimates)
+        usable = [other for other in others if other[end:] == signature[end:]]
+        return min(usable, key=lambda other: dist(signature[:end], other[:end]), default=None)
 
     def custom(self, info: SessionInfo, env: EvalContext, params: Sequence[Datum], locking: bool) -> Plan:
         """Plan the statement for the values of one execution."""
-        return self._replan(PlanContext(info, env, params if self._estimates else None, locking=locking))
+        known = params if self._estimates or self._decisions else None
+        return self._replan(PlanContext(info, env, known, locking=locking, decisions=self._decisions))

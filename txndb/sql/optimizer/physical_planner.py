@@ -38,7 +38,7 @@ class PhysicalPlanner:
     """Turns the logical plans of one statement into physical plans."""
 
     def __init__(self, context: PlanContext) -> None:
-        self._context = context
+        self.context = context
         self._estimator = context.estimator
         self._chosen: dict[tuple[lo.Logical, Wanted], ph.Physical] = {}
         self._searches: dict[lo.Logical, JoinSearch] = {}
@@ -54,7 +54,7 @@ class PhysicalPlanner:
         overall.
         """
         yield_point(5)
-        if self._context.is_draft:
+        if self.context.is_draft:
             wanted = ALL_ROWS
         plan = self._chosen.get((node, wanted))
         if plan is None:
@@ -68,12 +68,12 @@ class PhysicalPlanner:
 
     def _plan_scan(self, node: lo.Scan, wanted: Wanted) -> ph.Physical:
         if node.child_scans is not None:
-            return plan_append(self._context, node, wanted)
+            return plan_append(self.context, node, wanted)
         return self._paths[node].best(wanted)
 
     def join_search(self, node: lo.Join) -> JoinSearch:
         if node not in self._searches:
-            self._searches[node] = JoinSearch(self._context, self.choose, self._paths, node)
+            self._searches[node] = JoinSearch(self.context, self.choose, self._paths, node)
         return self._searches[node]
 
     def _plan_join(self, node: lo.Join, wanted: Wanted) -> ph.Physical:
@@ -142,7 +142,7 @@ class PhysicalPlanner:
             self._estimator.add_alias(column, key)
         rows = self._estimator.groups([k for k in node.keys if not _is_fixed(k, below)], below.rows)
         hashed = _make_aggregate(
-            node, below, rows, ordering=None, penalty=self._context.penalty("hashagg") if keys else 0.0
+            node, below, rows, ordering=None, penalty=self.context.penalty("hashagg") if keys else 0.0
         )
         if not keys or has_own_order(node.input) or any(map(is_volatile, node.keys)):
             return hashed
@@ -159,15 +159,15 @@ class PhysicalPlanner:
             )
             for column_id in ids
         ]
-        order = as_order(self._context, items, below)
+        order = as_order(self.context, items, below)
         ordered = self.choose(node.input, Wanted(order, wanted.fraction)) if order else below
-        if len(ordered.ordering) < len(items) and not self._context.penalty("hashagg"):
+        if len(ordered.ordering) < len(items) and not self.context.penalty("hashagg"):
             return hashed
         if BPCHAR.oid in (key.type.oid for key in node.keys):
             return hashed
-        self._context.has_choices = True
+        self.context.has_choices = True
         streamed = _make_aggregate(
-            node, sort_rows(self._context, ordered, items), rows, ordering=provided_order, penalty=0.0
+            node, sort_rows(self.context, ordered, items), rows, ordering=provided_order, penalty=0.0
         )
         return streamed if provided_order or wanted.cost_of(streamed) <= hashed.cost else hashed
 
@@ -345,9 +345,9 @@ _PLANNERS: Final[dict[type, Callable[[PhysicalPlanner, Any, Wanted], ph.Physical
     lo.Distinct: PhysicalPlanner._plan_distinct,
     lo.Aggregation: PhysicalPlanner._plan_aggregation,
     lo.Window: PhysicalPlanner._plan_window,
-    lo.Sort: lambda self, node, wanted: plan_sort(self._context, self.choose, node, wanted),
-    lo.Limit: lambda self, node, wanted: plan_limit(self._context, self.choose, node, wanted),
-    lo.Apply: lambda self, node, wanted: plan_apply(self._context, self.choose, node, wanted),
+    lo.Sort: lambda self, node, wanted: plan_sort(self.context, self.choose, node, wanted),
+    lo.Limit: lambda self, node, wanted: plan_limit(self.context, self.choose, node, wanted),
+    lo.Apply: lambda self, node, wanted: plan_apply(self.context, self.choose, node, wanted),
     lo.SetOp: PhysicalPlanner._plan_set_operation,
     lo.ClaimRows: PhysicalPlanner._plan_claim_rows,
     lo.Recursive: PhysicalPlanner._plan_recursive,

@@ -26,6 +26,7 @@ from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog import publications
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.optimizer.columnar import with_columnar
+from txndb.sql.optimizer.conditional_arbiters import with_decided_arbiters
 from txndb.sql.optimizer.context import ALL_ROWS, PlanContext, above, compact
 from txndb.sql.optimizer.custom_plans import PlanChoices
 from txndb.sql.optimizer.physical_planner import PhysicalPlanner
@@ -364,13 +365,16 @@ def _dml_root(
     }
     checks: dict[str, Any] = {"checks": bound.checks, "generated": bound.generated, "views": bound.views}
     if bound.kind == StatementKind.INSERT:
-        return InsertPlan(
+        insert = InsertPlan(
             source=compact(physical, columns),
             conflict=_conflict_clause(bound, layout),
             copy_filter=bound.copy_filter,
             **shared,
             **checks,
         )
+        if bound.conflict is not None and bound.conflict.conditional:
+            return with_decided_arbiters(planner.context, insert, bound.conflict.conditional)
+        return insert
     width = bound.table.next_position
     is_in_place = physical.width >= width and all(
         physical.layout.get(col) == at for col, at in layout.items()

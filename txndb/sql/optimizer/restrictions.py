@@ -16,6 +16,7 @@ from txndb.sql.large_values import paced
 from txndb.sql.optimizer.conditions import COMMUTED, sorts_alike, strip_widening
 from txndb.sql.optimizer.leakproof import is_leakproof
 from txndb.sql.optimizer.time_bounds import TIME_OIDS, time_bound
+from txndb.sql.plan.canonical import is_same_canonically
 from txndb.sql.plan.expr import (
     And,
     Call,
@@ -93,7 +94,13 @@ class RestrictionFinder:
         stripped = strip_widening(expr)
         if isinstance(stripped, Col):
             return stripped if stripped.id in self._column_ids else None
-        return next((column for column, index_expr in self._indexed if index_expr in (expr, stripped)), None)
+        for column, index_expr in self._indexed:
+            if index_expr in (expr, stripped):
+                return column
+        for column, index_expr in self._indexed:
+            if index_expr.type.oid == stripped.type.oid and is_same_canonically(index_expr, stripped):
+                return column
+        return None
 
     def all(self, conditions: Iterable[Expr]) -> list[Restriction]:
         """Return the restrictions that follow from the conditions."""

@@ -139,7 +139,7 @@ def bind_body(
         DeclaredType(type_, argument.domain_id)
         for type_, argument in zip(call.types, function.arguments, strict=True)
     ]
-    is_stored = function.volatility == "i" or bind_context.context.semantics.is_stored
+    is_stored = function.is_immutable or bind_context.context.semantics.is_stored
     is_uncorrected = is_stored and not function.is_corrected
     if function.language == "sql":
         inputs = function.inputs

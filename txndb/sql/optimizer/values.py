@@ -1,7 +1,8 @@
-"""The parameter values that a plan is optimized for. They affect only estimates: a plan is correct for any values.
+"""The parameter values that a plan is optimized for.
 
 Every estimate that reads a parameter is recorded as a `ParameterEstimate`, so that it can be recomputed for other
-values. Executions for which all estimates give results of the same order of magnitude share a plan.
+values. Executions for which all estimates give results of the same order of magnitude share a plan. Estimates do not
+affect whether a plan is correct. A `Decision` does, so executions share a plan only if all decisions are equal.
 """
 
 from __future__ import annotations
@@ -15,12 +16,17 @@ import msgspec
 from txndb.errors import InternalError, TxndbError
 from txndb.primitives.datum import Datum
 from txndb.sql.large_values import paced
+from txndb.sql.plan.canonical import late_constants, late_value, with_values
 from txndb.sql.plan.expr import OUTER_PARAM, Call, Const, Expr, MakeArray, Param, walk
 from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types import EvalContext
 from txndb.sql.types.representations import ValueKind
 
 Evaluate = Callable[[Sequence[Datum], EvalContext], Datum]
+
+_ANSWERS_MAX: Final = 32
+_VALUES_CHARS_MAX: Final = 256
+"""A `Decision` remembers this many answers, for values whose text is at most this long."""
 
 _CHEAP_FUNCTIONS: Final = frozenset(
     {"lower", "upper", "date_trunc", "like_escape", "like_prefix", "prefix_end", "earliest", "latest"}
@@ -95,13 +101,60 @@ class ParameterEstimate(msgspec.Struct, frozen=True):
         return int(log2(max(4.0, self.value(params, env) * self.scale))) // 2
 
 
+class Decision:
+    """A question about late constants (`plan.canonical`), such as whether a parameter selects a partial index.
+
+    `question` identifies it, and `exprs` contain the constants. `answer` gets a function that puts in their values. It
+    returns 0 for the choice that assumes nothing.
+    """
+
+    def __init__(
+        self, question: object, exprs: Sequence[Expr], answer: Callable[[Callable[[Expr], Expr]], int]
+    ) -> None:
+        self.question = question
+        self._constants = [constant for expr in exprs for constant in late_constants(expr)]
+        self._answer = answer
+        self._answers: dict[str, int] = {}
+
+    def result(self, params: Sequence[Datum], env: EvalContext) -> int:
+        """Return the answer for one execution, or 0 if a constant raises an error."""
+        try:
+            values = repr([late_value(constant, params, env) for constant in self._constants])
+            if (answer := self._answers.get(values)) is None:
+                answer = int(self._answer(lambda expr: with_values(expr, params, env)))
+        except InternalError:
+            raise
+        except TxndbError:
+            return 0
+        if len(self._answers) < _ANSWERS_MAX and len(values) <= _VALUES_CHARS_MAX:
+            self._answers[values] = answer
+        return answer
+
+
 class Values:
     """The parameter values for one run of the planner (None for a generic plan), and the estimates made from them."""
 
-    def __init__(self, params: Sequence[Datum] | None, env: EvalContext) -> None:
+    def __init__(
+        self, params: Sequence[Datum] | None, env: EvalContext, decisions: list[Decision] | None = None
+    ) -> None:
+        """A custom plan passes the `decisions` that the first plan has recorded."""
         self.params = params
         self.env = env
         self.estimates: list[ParameterEstimate] = []
+        self.is_deciding = decisions is not None
+        self.decisions = [] if decisions is None else decisions
+
+    def decide(self, decision: Decision) -> int:
+        """Return the answer for a custom plan's values. The first plan records the question instead, and gets 0.
+
+        A question that it has not recorded also gets 0, because executions are not told apart by its answer.
+        """
+        recorded = next((one for one in self.decisions if one.question == decision.question), None)
+        if not self.is_deciding:
+            if recorded is None:
+                self.decisions.append(decision)
+            return 0
+        return 0 if recorded is None else recorded.result(self.params or (), self.env)
 
     def estimate(
         self, exprs: Sequence[Expr], of: Callable[..., float], default: float, scale: float

@@ -6,7 +6,7 @@ that an operator passes on keep their slots, so that most operators need not cop
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, Literal, Protocol
 
 import msgspec
@@ -710,6 +710,9 @@ class Replanner(Protocol):
 
     def signature(self, params: Sequence[Datum], env: EvalContext, locking: bool) -> Signature:
         """Return a value that is equal for executions that can share a plan."""
+
+    def nearest(self, signature: Signature, others: Iterable[Signature]) -> Signature | None:
+        """Return the most similar of some signatures whose plan is correct for an execution, if there is one."""
 
     def custom(self, info: SessionInfo, env: EvalContext, params: Sequence[Datum], locking: bool) -> Plan:
         """Plan the statement for the values of one execution."""

@@ -172,7 +172,7 @@ class Activation:
     def _utility(self, source: Source, values: Sequence[Datum]) -> StatementOutcome:
         if (
             not isinstance(source.node, ast.SetParameter | ast.ShowParameter)
-            or self.program.function.volatility != "v"
+            or self.program.function.effective_volatility != "v"
         ):
             self._must_be_volatile(source.text.split()[0].upper())
         result = self.call_stack.utility(source, values)

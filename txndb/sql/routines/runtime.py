@@ -197,7 +197,7 @@ class Routines:
     def _run(self, frame: Activation) -> Datum:
         function = frame.program.function
         code = frame.program.body.code
-        steady = function.volatility != "v"
+        steady = function.effective_volatility != "v"
         if isinstance(code, list):
             work = partial(run_sql_function, frame, code)
             return self._nested(work, lambda: f'SQL function "{function.name}"', steady=steady)

@@ -17,11 +17,10 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.definitions.resolver import list_node, type_node
 from txndb.sql.binder.definitions.restorer import restore
+from txndb.sql.binder.modify.arbiters import Arbiters, ConditionalArbiter, infer_arbiters
 from txndb.sql.binder.modify.fk_relations import use_children, use_parents
-from txndb.sql.binder.modify.implication import implies
 from txndb.sql.binder.modify.returning import Returning, bind_returning
 from txndb.sql.binder.modify.targets import DmlTarget
 from txndb.sql.binder.query.current_of import current_row_conditions
@@ -30,9 +29,7 @@ from txndb.sql.binder.query.inheritance import is_append_rel, partition_conditio
 from txndb.sql.binder.query.queries import QueryBinder
 from txndb.sql.binder.query.system_columns import with_upsert_xmax
 from txndb.sql.binder.query.virtual_columns import expand_virtual_columns, has_virtual_columns
-from txndb.sql.binder.scalar.coerce import coerce, type_display, with_oids
-from txndb.sql.binder.scalar.collations import without_collate_clause
-from txndb.sql.binder.scalar.compat import as_written_now
+from txndb.sql.binder.scalar.coerce import coerce, type_display
 from txndb.sql.binder.scalar.domains import constrained
 from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows, start_of, target_places
 from txndb.sql.binder.scalar.fields import all_fields
@@ -46,7 +43,6 @@ from txndb.sql.catalog.descriptors import (
     ALWAYS_NULL,
     ROWID,
     ColumnDesc,
-    IndexDesc,
     TableDesc,
     TypeDesc,
     column_type,
@@ -54,7 +50,7 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.virtual import session_of
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import And, Call, Case, Col, Const, Expr, IsTest, MakeArray, columns_of, transform
+from txndb.sql.plan.expr import Call, Case, Col, Const, Expr, IsTest, MakeArray, columns_of, transform
 from txndb.sql.plan.logical import (
     ApplyKind,
     Filter,
@@ -81,6 +77,8 @@ class Conflict(msgspec.Struct, frozen=True):
     condition: Expr | None = None
     excluded: tuple[Col, ...] = ()
     was_updated_id: int = 0
+    conditional: tuple[ConditionalArbiter, ...] = ()
+    """Those of `arbiters` that apply only for some values of parameters."""
 
 
 class BoundDml(msgspec.Struct, frozen=True, eq=False, kw_only=True):
@@ -368,12 +366,12 @@ class DmlBinder:
         return tuple(row)
 
     def _conflict(self, table: TableDesc, node: ast.OnConflict, scope: Scope) -> Conflict:
-        arbiters = self._arbiters(self.target.stored, node, scope)
+        arbiters, conditional = self._arbiters(self.target.stored, node, scope)
         for index in self.target.stored.named_indexes:
             if index.id in arbiters:
                 self.target.needs(SELECT, index.columns)
         if node.action == "NOTHING":
-            return Conflict(arbiters, False)
+            return Conflict(arbiters, False, conditional=conditional)
         if not arbiters:
             raise sql_error(
                 SqlState.SYNTAX_ERROR,
@@ -388,9 +386,9 @@ class DmlBinder:
         exprs = self.queries.exprs(both, "ON CONFLICT DO UPDATE")
         assignments = self.in_place(exprs, self.assignments(node.assignments, exprs, scope))
         condition = self.condition(node.where, exprs, "WHERE") if node.where is not None else None
-        return Conflict(arbiters, True, assignments, condition, excluded)
+        return Conflict(arbiters, True, assignments, condition, excluded, conditional=conditional)
 
-    def _arbiters(self, table: TableDesc, node: ast.OnConflict, scope: Scope) -> tuple[int, ...]:
+    def _arbiters(self, table: TableDesc, node: ast.OnConflict, scope: Scope) -> Arbiters:
         unique = [i for i in (table.primary, *table.indexes) if i.unique and i.valid]
         deferrable = [i for i in table.indexes if i.deferral]
         wanted_columns = {e.expr.parts[-1] for e in node.elements if isinstance(e.expr, ast.ColumnRef)}
@@ -410,66 +408,27 @@ class DmlBinder:
                         SqlState.WRONG_OBJECT_TYPE,
                         "ON CONFLICT DO UPDATE not supported with exclusion constraints",
                     )
-                return (index.id,)
+                return Arbiters((index.id,))
         if node.constraint is not None:
             for index in unique:
                 if index.name == node.constraint and index.constraint:
-                    return (index.id,)
+                    return Arbiters((index.id,))
             raise sql_error(
                 SqlState.UNDEFINED_OBJECT,
                 f'constraint "{node.constraint}" for table "{table.name}" does not exist',
             )
         if not node.elements:
-            return ()
-        return self._inferred(table, unique, node, scope)
+            return Arbiters(())
+        return self._inferred(table, node, scope)
 
-    def _is_implied(self, predicate: Expr, given: list[Expr]) -> bool:
-        if self.st.resolver is not None and self.st.cluster_version < Since.WIDER_QUERIES:
-            return all(part in given for part in _conjuncts(predicate))  # Older nodes can prove no more.
-        return implies(And(BOOL, tuple(given)), predicate)
-
-    def _inferred(
-        self, table: TableDesc, unique: list[IndexDesc], node: ast.OnConflict, scope: Scope
-    ) -> tuple[int, ...]:
-        """Return the indexes that match the ON CONFLICT target. A partial index matches only if the target's WHERE
-        clause implies the index predicate.
-        """
+    def _inferred(self, table: TableDesc, node: ast.OnConflict, scope: Scope) -> Arbiters:
         scan = make_scan(self.st, self.target.table, "")
         named = self.target.scope(scan.columns, scope.tables[0])
         for column, bare in zip(named.columns, self.target.scope(scan.columns, "").columns, strict=True):
             column.source = None
             column.origin = bare.origin
         exprs = self.queries.exprs(named, "index expressions")
-        self.st.is_as_stored = True
-        wanted = [
-            with_oids(self.st, exprs.bind_known(as_written_now(element.expr))) for element in node.elements
-        ]
-        where = node.target_where
-        given = _conjuncts(exprs.bind_condition(as_written_now(where), "WHERE")) if where else []
-        given = [with_oids(self.st, part) for part in given]
-        self.st.is_as_stored = False
-        stored = over_columns(self.st, self.target.table, scan.columns)
-
-        def value(position: int) -> Expr:
-            column = table.column_at(position)
-            if column.hidden and column.generated:
-                syntax = as_written_now(restore(self.st.catalog, column.generated, table))
-                return with_oids(self.st, stored.bind_known(syntax))
-            return stored.bind_known(ast.ColumnRef((column.name,)))
-
-        found = tuple(
-            index.id
-            for index in unique
-            if (index is not table.primary or table.has_primary_key)
-            and _is_conflict_target([value(position) for position in index.columns], wanted)
-            and (index.where < 0 or self._is_implied(value(index.where), given))
-        )
-        if not found:
-            raise sql_error(
-                SqlState.INVALID_COLUMN_REFERENCE,
-                "there is no unique or exclusion constraint matching the ON CONFLICT specification",
-            )
-        return found
+        return infer_arbiters(table, node, exprs, over_columns(self.st, self.target.table, scan.columns))
 
     # --- UPDATE and DELETE
 
@@ -695,25 +654,6 @@ class DmlBinder:
             return tuple(bound)
         ids = {col.id for c, col in zip(table.columns, columns, strict=True) if c.position in assigned}
         return tuple((p, expr) for p, expr in bound if p in assigned or ids & columns_of(expr).keys())
-
-
-def _is_conflict_target(indexed: list[Expr], wanted: list[Expr]) -> bool:
-    """Return whether an index's key expressions are those that `ON CONFLICT (...)` lists, in any order.
-
-    A listed expression without a COLLATE clause matches any collation.
-    """
-    if set(map(without_collate_clause, indexed)) != set(map(without_collate_clause, wanted)):
-        return False
-    orderings = {(without_collate_clause(expr), expr.type.ordering) for expr in indexed}
-    return all(
-        (without_collate_clause(expr), expr.type.ordering) in orderings
-        for expr in wanted
-        if without_collate_clause(expr) is not expr
-    )
-
-
-def _conjuncts(expr: Expr) -> list[Expr]:
-    return [part for arg in expr.args for part in _conjuncts(arg)] if isinstance(expr, And) else [expr]
 
 
 _IDENTITY_ALWAYS = 'Column "{}" is an identity column defined as GENERATED ALWAYS.'

@@ -216,14 +216,16 @@ def _call(
         under_collation(_with_domain_collation(st.catalog, concrete(a.type_oid), a), inherited)
         for a in function.arguments
     )
-    function_version = stored_version(st).major if st.binds_definition or function.volatility == "i" else 0
+    function_version = stored_version(st).major if st.binds_definition or function.is_immutable else 0
     routine = RoutineCall(function.id, types, result, written, inherited, function_version)
     st.calls = True
-    st.may_write |= function.volatility == "v"
-    st.shares_snapshot |= function.volatility != "v"
+    st.may_write |= function.effective_volatility == "v"
+    st.shares_snapshot |= function.effective_volatility != "v"
     schema = st.catalog.by_id(function.schema_id)
     name = f"{schema.name if schema else ''}.{function.name}"
-    call = Call(result, name, tuple(inputs), routine, None, function.strict, function.volatility, "session")
+    call = Call(
+        result, name, tuple(inputs), routine, None, function.strict, function.effective_volatility, "session"
+    )
     return _as_set(call, node) if function.returns_set else call
 
 

@@ -43,6 +43,7 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.expressions.inlining import inlined_functions
 from txndb.sql.ddl.expressions.virtual_columns import check_virtual_column, refuse_virtual
 from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.functions import resolve
@@ -52,6 +53,7 @@ from txndb.sql.parse import ast, parse
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import Call, CheckElements, Col, Const, Expr, IsDistinct, Untyped, columns_of, walk
 from txndb.sql.plan.logical import Logical
+from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import type_by_oid
 
@@ -245,7 +247,7 @@ def bind_generated(st: BindContext, table: TableDesc, column: ColumnDesc, expr: 
                 detail="A generated column cannot reference another generated column.",
                 position=next(places, 0),
             )
-        if is_mutable(part):
+        if _is_mutable_after_inlining(st, part):
             raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, "generation expression is not immutable")
     if column.is_computed_on_read:
         check_virtual_column(column, value)
@@ -262,12 +264,20 @@ def is_mutable(part: Expr) -> bool:
     return not (part.cast and isinstance(part.args[0], Untyped))
 
 
+def _is_mutable_after_inlining(st: BindContext, part: Expr) -> bool:
+    if not is_mutable(part):
+        return False
+    routine = part.fn if isinstance(part, Call) else None
+    function = st.catalog.by_id(routine.function_id) if isinstance(routine, RoutineCall) else None
+    return not isinstance(function, FunctionDesc) or inlined_functions(st, function) is None
+
+
 def bind_index_expression(st: BindContext, table: TableDesc, expr: ast.Expr, clause: str) -> Expr:
     """Bind an expression or the predicate of an index over the table's columns."""
     st.is_as_stored = True
     binder = row_binder(st, table, clause)
     bound = binder.bind_condition(expr, "WHERE") if clause == "index predicates" else binder.bind_known(expr)
-    if any(map(is_mutable, walk(fold(bound)))):
+    if any(_is_mutable_after_inlining(st, part) for part in walk(fold(bound))):
         raise sql_error(
             SqlState.INVALID_OBJECT_DEFINITION,
             f"functions in {clause.removesuffix('s')} must be marked IMMUTABLE",

@@ -106,6 +106,7 @@ async def store_routine(c: DdlContext, made: FunctionDesc, *, or_replace: bool) 
         c.acl_checker.must_own(old)
         _check_replacement(old, made)
         made = replace(made, id=old.id, comment=old.comment, owner_id=old.owner_id, acl=old.acl)
+        made = replace(made, has_immutable_body=old.has_immutable_body)
     else:
         made = c.owned(replace(made, id=await c.new_oid()))
     c.apply([made])

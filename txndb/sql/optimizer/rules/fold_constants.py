@@ -12,11 +12,8 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors import InternalError, TxndbError
-from txndb.memory.budget import SMALL_BYTES
 from txndb.sql.bridge import yield_point
-from txndb.sql.functions.arguments import admit_arguments
-from txndb.sql.large_values import estimated_bytes
+from txndb.sql.plan.constant_calls import evaluate_call
 from txndb.sql.plan.expr import And, Call, Col, Const, Expr, InList, Not, Or, Param, walk
 from txndb.sql.plan.logical import Filter, Join, Logical, Project, Scan, transform_up
 from txndb.sql.types.core import BOOL
@@ -39,7 +36,7 @@ def fold(expr: Expr) -> Expr:
             expr = expr.with_children(folded)
     match expr:
         case Call(volatility="i", needs=None) if all(isinstance(a, Const) for a in expr.args):
-            return _evaluate(expr)
+            return evaluate_call(expr)
         case Call(strict=True) if _is_null(expr):
             return Const(expr.type, None)
         case And():
@@ -61,22 +58,6 @@ def _is_null(call: Call) -> bool:
         for arg in call.args
         for node in walk(arg)
     )
-
-
-def _evaluate(call: Call) -> Expr:
-    values = [a.value for a in call.args if isinstance(a, Const)]
-    if call.strict and any(v is None for v in values):
-        return Const(call.type, None)
-    try:
-        admit_arguments(call.name, values)
-        value = call.fn(*values)
-    except InternalError:
-        raise
-    except TxndbError:
-        return call
-    # A cached plan must not hold a value that is much larger than its statement.
-    is_large = estimated_bytes(value) > max(SMALL_BYTES, 2 * sum(map(estimated_bytes, values)))
-    return call if is_large and not call.cast else Const(call.type, value)
 
 
 def _as_in_list(expr: Or) -> InList | None:

@@ -18,11 +18,12 @@ from txndb.sql.catalog.descriptors import INDEX_DEFINITION, IndexDesc, TableDesc
 from txndb.sql.catalog.inheritance import children_of, parent_index, parents_of
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import drop_objects
-from txndb.sql.ddl.expressions.definitions import syntax_of
+from txndb.sql.ddl.expressions.definitions import row_binder, syntax_of
 from txndb.sql.ddl.integrity.foreign_keys import DEFERRALS
 from txndb.sql.ddl.relations.constraints import add_constraint
 from txndb.sql.ddl.relations.indexes import create_index
 from txndb.sql.parse import ast
+from txndb.sql.plan.canonical import is_same_canonically
 
 
 def register_partitioned_indexes(c: DdlContext, table: TableDesc, *, only: bool) -> None:
@@ -81,7 +82,26 @@ def _can_attach(
 ) -> bool:
     kind = part.constraint >= whole.constraint and part.deferral == whole.deferral
     kind = kind and (part.operators, part.temporal_key) == (whole.operators, whole.temporal_key)
-    return kind and _definition(c, child, part) == _definition(c, parent, whole)
+    own = _definition(c, child, part)
+    wanted = _definition(c, parent, whole)
+    return kind and (own == wanted or _is_spelled_differently(c, child, own, wanted))
+
+
+def _is_spelled_differently(
+    c: DdlContext, child: TableDesc, one: ast.CreateIndex, other: ast.CreateIndex
+) -> bool:
+    """Whether two definitions differ only in spelling, as one from a dump may differ from its original."""
+    if len(one.elements) != len(other.elements) or (one.where is None) != (other.where is None):
+        return False
+    pairs = list(zip(one.elements, other.elements, strict=True))
+    respelled = tuple(replace(element, expr=twin.expr) for element, twin in pairs)
+    if replace(one, elements=respelled, where=other.where) != other:
+        return False
+    exprs = [(element.expr, twin.expr) for element, twin in pairs]
+    if one.where is not None and other.where is not None:
+        exprs.append((one.where, other.where))
+    bind = row_binder(c.statement(), child, "index expressions").bind_known
+    return all(is_same_canonically(bind(expr), bind(twin)) for expr, twin in exprs)
 
 
 async def _make_child_index(

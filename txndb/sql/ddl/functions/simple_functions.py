@@ -1,0 +1,66 @@
+"""Lets indexes, generated columns and partition keys use simple SQL functions that are not marked IMMUTABLE.
+
+PostgreSQL inlines such a function, and judges its body (`expressions.inlining`). txndb goes on calling it. So once a
+definition uses the function, it is treated as immutable (`FunctionDesc.has_immutable_body`), and every change of a
+function is checked to keep that true.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from msgspec.structs import replace
+
+from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.sql.catalog.descriptors import FunctionDesc, TableDesc
+from txndb.sql.catalog.signatures import signature_of
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.expressions.inlining import inlined_functions
+
+
+def follow_function_bodies(c: DdlContext, before: Catalog) -> None:
+    """After any DDL, mark the simple functions that tables now use, and judge those that are marked again."""
+    changes = c.catalog.changes_since(before)
+    database_ids = {one.database_id for pair in changes for one in pair if isinstance(one, FunctionDesc)}
+    for was, table in changes:
+        if isinstance(table, TableDesc):
+            earlier_ids = set(_used_ids(was)) if isinstance(was, TableDesc) else set()
+            for function in map(c.catalog.by_id, sorted(set(_used_ids(table)) - earlier_ids)):
+                if isinstance(function, FunctionDesc) and not function.is_immutable:
+                    _mark(c, inlined_functions(c.statement(), function) or ())
+    for database_id in sorted(database_ids):
+        for function in c.catalog.tracking(None).functions(database_id):
+            if function.has_immutable_body and database_id == c.info.database_id:
+                _judge_again(c, function)
+
+
+def _used_ids(table: TableDesc) -> Iterator[int]:
+    """Yield the ids of the objects that those definitions of a table use which must be immutable."""
+    for column in table.columns:
+        yield from column.generated.used_ids if column.generated else ()
+    for part in table.partition_key:
+        yield from part.expression.used_ids
+
+
+def _mark(c: DdlContext, functions: Iterable[FunctionDesc]) -> None:
+    if unmarked := [replace(one, has_immutable_body=True) for one in functions if not one.is_immutable]:
+        c.apply(unmarked)
+
+
+def _judge_again(c: DdlContext, function: FunctionDesc) -> None:
+    """Remove the mark of a function that no longer deserves it, or raise 42P17 if a table relies on that mark."""
+    inlined = inlined_functions(c.statement(), function)
+    if inlined is not None:
+        _mark(c, inlined)
+        return
+    for table in c.catalog.dependents(function.id):
+        if isinstance(table, TableDesc) and function.id in _used_ids(table):
+            raise sql_error(
+                SqlState.INVALID_OBJECT_DEFINITION,
+                f"function {signature_of(c.catalog, function)} must stay immutable",
+                detail=f'An index, a generated column or the partition key of table "{table.name}" uses it.',
+                hint="Keep its body a simple immutable expression, or drop what uses it.",
+            )
+    c.apply([replace(function, has_immutable_body=False)])

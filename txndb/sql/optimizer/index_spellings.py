@@ -1,0 +1,109 @@
+"""Respells the keys and predicates of a scan's indexes as the scan's filters spell them.
+
+The rest of the planner compares expressions as they are bound. So where a filter has the same canonical form as an
+index's expression (`plan.canonical`), the filter's spelling takes the place of that expression. If the two are equal
+only for some values of late constants, as `state = $1` and `state = 'open'` are, a custom plan decides.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from msgspec.structs import replace
+
+from txndb.sql.optimizer.conditions import all_of
+from txndb.sql.optimizer.context import PlanContext
+from txndb.sql.optimizer.index_expressions import is_implied
+from txndb.sql.optimizer.properties import by_position
+from txndb.sql.optimizer.values import Decision
+from txndb.sql.plan.canonical import canonical, late_constants, outline
+from txndb.sql.plan.expr import Col, Expr, IsTest, columns_of, conjuncts, walk
+from txndb.sql.plan.logical import Scan
+
+WithValues = Callable[[Expr], Expr]
+
+
+def respelled(scan: Scan, context: PlanContext | None = None) -> Scan:
+    """Return a scan with its index expressions respelled. With `context`, late constants may take part."""
+    filters = conjuncts(*scan.filters)
+    columns = by_position(scan)
+    partial_indexes = {columns.get(index.where): index for index in scan.table.indexes if index.where >= 0}
+    expressions = []
+    for column, expr in scan.expressions:
+        if column not in partial_indexes:
+            expressions.append((column, _respelled_key(expr, filters, context)))
+        elif is_implied(scan, partial_indexes[column], filters):
+            expressions.append((column, expr))
+        else:
+            expressions.append((column, _respelled_predicate(expr, filters, context)))
+    is_same = all(new is old for (_, new), (_, old) in zip(expressions, scan.expressions, strict=True))
+    return scan if is_same else replace(scan, expressions=tuple(expressions))
+
+
+def _respelled_key(key: Expr, filters: Sequence[Expr], context: PlanContext | None) -> Expr:
+    """Return the part of a filter that has the value of an index's key expression, or else that expression."""
+    column_ids = columns_of(key).keys()
+    candidates = [
+        part
+        for condition in filters
+        for part in walk(condition)
+        if type(part) is type(key) and part.type.oid == key.type.oid and columns_of(part).keys() == column_ids
+    ]
+    if key not in candidates:
+        for part in candidates:
+            if _compare(_is_same_value, part, key, context):
+                return part
+    return key
+
+
+def _respelled_predicate(predicate: Expr, filters: Sequence[Expr], context: PlanContext | None) -> Expr:
+    """Return filters that together are equivalent to a predicate, or else that predicate."""
+    column_ids = columns_of(predicate).keys()
+    conditions = [condition for condition in filters if set() < columns_of(condition).keys() <= column_ids]
+    if not conditions:
+        return predicate
+    # The planner proves IS NOT NULL from other filters, so such a part can stay as it is.
+    conditions += [
+        part for part in conjuncts(predicate) if isinstance(part, IsTest) and isinstance(part.arg, Col)
+    ]
+    matched: list[Expr] = []
+    covered = 0
+    for condition in conditions:
+        terms = _compare(_terms_of, condition, predicate, context)
+        if terms & ~covered:
+            matched.append(condition)
+            covered |= terms
+    all_terms = _compare(_terms_of, predicate, predicate, context)
+    return all_of(matched) if matched and covered == all_terms else predicate
+
+
+def _is_same_value(expr: Expr, key: Expr, with_values: WithValues) -> int:
+    return canonical(with_values(expr)) == canonical(with_values(key))
+
+
+def _terms_of(condition: Expr, predicate: Expr, with_values: WithValues) -> int:
+    """Return which conjuncts of a canonical predicate a condition consists of, as bits, or 0 if it has any other."""
+    terms = conjuncts(canonical(with_values(predicate)))
+    own = conjuncts(canonical(with_values(condition)))
+    if not all(term in terms for term in own):
+        return 0
+    return sum(1 << place for place, term in enumerate(terms) if term in own)
+
+
+def _compare(
+    comparison: Callable[[Expr, Expr, WithValues], int],
+    given: Expr,
+    indexed: Expr,
+    context: PlanContext | None,
+) -> int:
+    """Return the result of a comparison, or 0 if it needs values that this plan cannot have."""
+    if not (late_constants(given) or late_constants(indexed)):
+        return comparison(given, indexed, lambda expr: expr)
+    if context is None or context.settings.plan_cache_mode == "force_generic_plan":
+        return 0
+    if not outline(canonical(given)) <= outline(canonical(indexed)):
+        return 0
+    context.has_choices = True
+    decision = Decision((comparison, given, indexed), (given, indexed), partial(comparison, given, indexed))
+    return context.estimator.values.decide(decision)
