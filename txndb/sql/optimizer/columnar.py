@@ -51,7 +51,7 @@ class ColumnarPlanner(PhysicalPlanner):
 
     def _columnar_part(self, node: lo.Logical) -> ph.ColumnarRows | None:
         on_rows = self._row_planner.choose(node, ALL_ROWS)
-        statistics = self._context.statistics
+        statistics = self.context.statistics
         if on_rows.cost < costs.COLUMNAR_QUERY and not self._is_forced:
             return None
         if any(count < self._references[number] for number, count in _cte_references(node).items()):
@@ -83,12 +83,12 @@ class ColumnarPlanner(PhysicalPlanner):
     def _spread_query(
         self, node: lo.Logical, translator: queries.Translator, work_us: float
     ) -> ph.SpreadQuery:
-        estimator = self._context.estimator
+        estimator = self.context.estimator
         for table, column_id in translator.strings_read:
             work_us += (
-                self._context.statistics(table).rows * estimator.width([column_id]) * costs.COLUMNAR_BYTE
+                self.context.statistics(table).rows * estimator.width([column_id]) * costs.COLUMNAR_BYTE
             )
-        spreader = SpreadPlanner(self._context, self._row_planner)
+        spreader = SpreadPlanner(self.context, self._row_planner)
         query = spreader.rewritten(node)
         scans = len(translator.columns_read)
         return ph.SpreadQuery(query, spreader.rows, spreader.distinct_rows, estimator.widths, work_us, scans)

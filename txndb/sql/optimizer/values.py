@@ -149,7 +149,7 @@ class Values:
 
         A question that it has not recorded also gets 0, because executions are not told apart by its answer.
         """
-        recorded = next((one for one in self.decisions if one.question == decision.question), None)
+        recorded = next((known for known in self.decisions if known.question == decision.question), None)
         if not self.is_deciding:
             if recorded is None:
                 self.decisions.append(decision)
