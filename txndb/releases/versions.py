@@ -255,8 +255,8 @@ class Since:
     REDUNDANT_UPDATES_TRIGGER: Final = 21
     """A trigger may call suppress_redundant_updates_trigger."""
 
-    PARSING_ANY_TYPE: Final = 22
-    """In a stored definition, XMLPARSE may have an operand that is not a string."""
+    OPERANDS_OF_ANY_TYPE: Final = 22
+    """In a stored definition, the operand of XMLPARSE and a NULL after DEFAULT in SQL/JSON may have any type."""
     CARRIED_LOCKS: Final = 22
     """A parallel commit's prepare record holds the locks on the existence keys of its writes (rule M8)."""
     WITHDRAWN_REQUESTS: Final = 22

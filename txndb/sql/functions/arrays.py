@@ -292,14 +292,14 @@ def _replaced(value: Datum, path: list[int], item: Datum) -> Datum:
 
 @lru_cache(maxsize=256)
 def slice_setter(pattern: Pattern) -> Callable[..., list[Datum] | None]:
-    """Make the function for `a[l:u]… = items`. Assigning NULL changes nothing."""
+    """Make the function for `a[l:u]… = items`. Assigning NULL only makes a NULL array empty."""
 
     def put(value: list[Datum] | None, items: list[Datum] | None, *given: int | None) -> list[Datum] | None:
-        if items is None:
-            return value
         numbers = [number for number in given if number is not None]
         if len(numbers) < len(given):
             raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "array subscript in assignment must not be null")
+        if items is None:
+            return [] if value is None else value
         wanted = _slice_bounds(pattern, numbers, _own_bounds(value or []))
         bounds = [(low, high) for low, high in wanted if low is not None and high is not None]
         if len(bounds) < len(wanted):

@@ -507,10 +507,10 @@ class SelectBinder:
         bound = []
         for spec in (window.spec for window in self.select.windows):
             bounds = (spec.frame.start, spec.frame.end) if spec.frame else ()
-            offsets = (one.offset for one in bounds if one and one.offset)
+            offsets = [one.offset for one in bounds if one and one.offset]
             for key in (*spec.partition_by, *(key.expr for key in spec.order_by), *offsets):
                 try:
-                    bound.append(exprs.bind(key))
+                    bound.append(exprs.bind(key) if key in offsets else exprs.bind_known(key))
                 except SqlError:
                     if self.st.resolving(self.select):
                         raise

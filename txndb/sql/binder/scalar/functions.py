@@ -374,7 +374,7 @@ def _as_xml_text(st: BindContext, operand: Expr) -> Expr:
     """Convert the operand of XMLPARSE, which takes a value of any type as its text."""
     if operand.type.category in ("S", "X"):
         return operand
-    st.check_storable("XMLPARSE of a value that is not a string", Since.PARSING_ANY_TYPE)
+    st.check_storable("XMLPARSE of a value that is not a string", Since.OPERANDS_OF_ANY_TYPE)
     return coerce(st, operand, TEXT, Coercion.ASSIGNMENT)
 
 
@@ -503,6 +503,8 @@ def make_aggregate(
         )
     if node.distinct:
         refuse_xml_keys(args, node.args)
+        if name == "count" and args and args[0].type.oid == UNKNOWN.oid:
+            args[0] = coerce(st, args[0], TEXT, Coercion.IMPLICIT)
     if name == GATHER:
         spec = builtin.Aggregate(name, (), RECORD, _gather, init=list, final=tuple, strict=False)
         return Aggregate(RECORD, name, tuple(args), spec, node.distinct, condition, order)

@@ -12,8 +12,9 @@ from typing import Final, cast
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
+from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.binder.scalar.coerce import coerce
 from txndb.sql.binder.scalar.compat import as_defined
 from txndb.sql.binder.scalar.json_syntax import (
@@ -139,7 +140,13 @@ def _behavior(binder: BindsExprs, function: QueryFunction, clause: ast.JsonClaus
             position=node.pos,
         )
     context = Coercion.ASSIGNMENT if result.category == "S" else Coercion.EXPLICIT
-    return coerce(binder.st, value, result, context, position=node.pos)
+    try:
+        return coerce(binder.st, value, result, context, position=node.pos)
+    except SqlError:
+        if not isinstance(value, Const) or value.value is not None:
+            raise
+    binder.st.check_storable("a NULL of another type as DEFAULT", Since.OPERANDS_OF_ANY_TYPE)
+    return Const(result, None)
 
 
 def with_behaviors(

@@ -244,7 +244,7 @@ class _Queue:
         self.plain = _RunningState(spec, inputs)
         self.base = self.middle = 0
         self.front: Sequence[Any] = []
-        """The partial states of the rows before `middle`: entry i covers the last i + 1 of them."""
+        """The partial states of the rows from `base` up to `middle`: entry i covers the last i + 1 of them."""
         self.back = _RunningState(spec, inputs)
 
     def over(self, spans: Spans) -> Any:
@@ -252,7 +252,7 @@ class _Queue:
         if len(spans) != 1 or spans[0][0] == 0:
             return self.plain.over(spans)
         first, last = spans[0]
-        if first >= self.middle or last < self.middle:
+        if not self.base <= first < self.middle <= last:  # With EXCLUDE, the first row can also move back.
             self._divide(first, last)
         front = self.front[self.middle - 1 - first]
         return (
@@ -261,6 +261,7 @@ class _Queue:
 
     def _divide(self, first: int, last: int) -> None:
         """Move all rows of the frame to the front stack."""
+        self.base = first
         self.middle = last
         states = self._suffix_states(first, last)
         if type(self.inputs) is list or last - first <= SHORT_FRAME_ROWS:

@@ -31,7 +31,7 @@ show_indexes = NodeBuilder(ast.ShowObjects, "table", kind="INDEXES")
 
 
 def text_signed(ctx: ParseContext, pos: int, sign: Token, digits: Token) -> str:
-    return digits.value if sign.kind == "PLUS" else f"-{digits.value}"
+    return digits.value if sign.kind == "PLUS" or digits.value == "0" else f"-{digits.value}"
 
 
 def parameter(ctx: ParseContext, pos: int, parts: list[str]) -> str:
