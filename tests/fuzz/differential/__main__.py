@@ -84,9 +84,12 @@ def main() -> int:
             servers.sharded = options.sharded
             servers.colocated = options.colocated
             for kind in _kinds_of_trial(options, coverage):
-                if difference := kind(servers, seed, counts).run():
+                trial = kind(servers, seed, counts)
+                if difference := trial.run():
                     different.append(seed)
                     print(f"-- seed {seed}: {difference.shrunk(servers, options.tries)}\n", flush=True)
+                    for later in trial.later_differences:
+                        print(f"-- seed {seed}, later: {later}\n", flush=True)
                     break
     if options.grammar:
         print("\n".join(coverage.report()))

@@ -87,6 +87,8 @@ class Trial:
         self.counts = counts
         self.writer = Ddl(self.rng, [*self.rng.sample(COMMON, 2), *self.rng.sample(sorted(FAMILIES), 2)])
         self.script: list[Statement] = []
+        self.later_differences: list[Difference] = []
+        """The differences after the first, if the trial can go on after one. They lack the seed's set-up."""
 
     def run(self) -> Difference | None:
         """Run the seed's statements, and return the first difference between txndb and PostgreSQL, if any."""

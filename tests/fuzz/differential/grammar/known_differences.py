@@ -11,7 +11,8 @@ from tests.fuzz.differential.tree import Statement
 
 REFUSED: Final = "PostgreSQL refuses the statement, and txndb is more lenient or finds another mistake"
 _VIOLATIONS: Final = ("21", "23", "27", "44")
-"""The classes of errors that txndb must not miss. It may skip a failing expression, or accept more than PostgreSQL."""
+"""The classes of errors that txndb must report as PostgreSQL does. It must not miss a data exception either."""
+_KEY: Final = re.compile(r"(?:UNIQUE|PRIMARY KEY|CREATE UNIQUE INDEX \S+ ON) ([^)]*\))")
 _PATTERNS: Final = {
     "TABLESAMPLE chooses other rows": r"other rows: .*TABLESAMPLE \w+\((?!(100|0)\))",
     "PostgreSQL does not check that the condition of MERGE or of an arbiter is boolean": (
@@ -23,14 +24,17 @@ _PATTERNS: Final = {
         r"other rows: .*(TABLE|TO|INDEX|EXISTS) (json_\w+|merge_action)"
     ),
     "the signature length of a GiST index is not stored": r"other rows: .*siglen.* FROM pg_index [^;]*;$",
-    "DETACH PARTITION … CONCURRENTLY adds no check": r"other rows: .*DETACH PARTITION \S+ CONCURRENTLY.* pg_constraint",
+    "DETACH PARTITION … CONCURRENTLY adds no check": (
+        r"(other rows|success instead of 23514): .*DETACH PARTITION \S+ CONCURRENTLY"
+    ),
 }
 """Each pattern is matched against the kind of the difference, txndb's message, and the statements."""
 
 
 def known_difference(script: Sequence[Statement], verdict: Verdict) -> str:
     """Return the reason why the replies to the last statement of a script may differ, or ""."""
-    if verdict.expected.error and not verdict.expected.error.startswith(_VIOLATIONS):
+    is_missed = verdict.expected.error.startswith("22") and not verdict.actual.error
+    if verdict.expected.error and not verdict.expected.error.startswith(_VIOLATIONS) and not is_missed:
         return REFUSED
     if _has_repeated_key(verdict):
         return "CREATE TABLE keeps keys that repeat each other"
@@ -39,7 +43,7 @@ def known_difference(script: Sequence[Statement], verdict: Verdict) -> str:
 
 
 def _has_repeated_key(verdict: Verdict) -> bool:
-    """Whether txndb lists two keys on the same columns, and PostgreSQL has fewer constraints."""
+    """Whether txndb lists two keys on the same columns, and PostgreSQL has fewer constraints or indexes."""
     definitions = (row[-1] or "" for row in verdict.actual.rows if row)
-    keys = [key[1] for text in definitions if (key := re.match(r"(?:UNIQUE|PRIMARY KEY) (.*)", text))]
+    keys = [key[1] for text in definitions if (key := _KEY.match(text))]
     return len(set(keys)) < len(keys) and len(verdict.expected.rows) < len(verdict.actual.rows)

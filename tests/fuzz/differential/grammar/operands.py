@@ -81,6 +81,7 @@ TYPES: Final = (
     Type("jsonb", "j", ('{"x": 1, "y": [1, 2]}', '[1, "a", null]', '{"x": "a"}')),
     Type("pair", "c", ("(1,a)", "(2,)", "(,)")),
     Type("int4range", "p", ("[1,3)", "[2,5)", "[5,7)")),
+    Type("xml", "e", ("<a>b</a>", "<c/>")),
 )
 TYPE_OF_COLUMN: Final = {type_.column: type_ for type_ in TYPES}
 PARAMETERS: Final = (*dict.fromkeys(value for type_ in TYPES for value in type_.values), None)

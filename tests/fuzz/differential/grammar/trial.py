@@ -10,7 +10,6 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import cache
-from itertools import chain
 from typing import Final
 
 from tests.fuzz.differential.grammar.cases import Case, Nesting, Storage, is_definition, is_query
@@ -28,7 +27,8 @@ from tests.fuzz.differential.tree import Statement, sql
 from tests.fuzz.differential.trial import Difference, Trial, on_columns
 
 SEEDS_PER_CYCLE: Final = 20
-VARIED_EXAMPLES: Final = 40
+VARIED_DEFINITIONS: Final = 12
+VARIED_OTHERS: Final = 40
 STEPS: Final = 5
 ATTEMPTS_PER_STEP: Final = 12
 ATTEMPTS_PER_OPERAND: Final = 100
@@ -36,6 +36,8 @@ REFUSED_SHARE: Final = 0.04
 """The share of the cases that PostgreSQL refuses which txndb gets too. It must not have an internal error."""
 PATIENCE_MS: Final = 500
 """A case that takes PostgreSQL longer has an endless recursion, and txndb does not get it."""
+_OUT_OF_PLACE: Final = ("0A000", "08P01", "42P01", "42P02", "42703")
+_CONNECTION_LOST: Final = "08006"
 _CANCELED: Final = "57014"
 UNSPECIFIED: Final = "SQL leaves the result open"
 _BEGIN: Final = Statement(sql("BEGIN"))
@@ -53,6 +55,11 @@ def _uses_of_places() -> dict[str, list[tuple[Example, int, Path, Derivation]]]:
     return uses
 
 
+def _is_forbidden(refusals: Sequence[Reply]) -> bool:
+    """Whether PostgreSQL refuses a kind of operand in a place whatever its type, so that more attempts are useless."""
+    return len(refusals) >= ATTEMPTS_PER_STEP and all(reply.error in _OUT_OF_PLACE for reply in refusals)
+
+
 class GrammarTrial(Trial):
     """Compares independent cases on the same tables. `coverage` gathers what they contain."""
 
@@ -62,6 +69,7 @@ class GrammarTrial(Trial):
         self._coverage = coverage
         self._tables = Tables(self.rng)
         self._variations = Variations(self.rng)
+        self._first_difference: Difference | None = None
         self._is_committed = False
         """Whether a case has changed the tables for good, because it cannot run in a transaction block."""
 
@@ -71,8 +79,14 @@ class GrammarTrial(Trial):
             self._compare_case(Case(example))
         for place, kind in places_and_kinds()[self._turn]:
             self._put_operand(place, kind)
-        for _ in range(VARIED_EXAMPLES):
-            self._vary(self._new_case(self.rng.choice(examples())))
+        definitions = [example for example in examples() if any(map(is_definition, example))]
+        others = [example for example in examples() if not any(map(is_definition, example))]
+        for example in self.rng.sample(definitions, VARIED_DEFINITIONS) + self.rng.sample(
+            others, VARIED_OTHERS
+        ):
+            self._vary(self._new_case(example))
+        if self._first_difference:
+            raise self._first_difference
 
     def _set_up(self) -> None:
         for statement in self._tables.set_up():
@@ -83,20 +97,23 @@ class GrammarTrial(Trial):
         return Case(example, self.rng.choice(list(Nesting)))
 
     def _put_operand(self, place: str, kind: Kind) -> None:
-        """Compare the first case with an operand of a kind in a place that PostgreSQL accepts."""
-        messages: Counter[str] = Counter()
-        for _ in range(ATTEMPTS_PER_OPERAND):
+        """Try operands of a kind in a place, until a case with one of them has been compared."""
+        refusals: list[tuple[Case, Reply]] = []
+        accepted_count = 0
+        while len(refusals) < ATTEMPTS_PER_OPERAND and not _is_forbidden([reply for _, reply in refusals]):
             example, index, path, old = self.rng.choice(_uses_of_places()[place])
-            operand = self._variations.operand(kind)
-            changed = self._variations.with_operand(example[index], path, old, operand)
+            changed = self._variations.with_operand(example[index], path, old, self._variations.operand(kind))
             case = self._new_case(example).with_statement(index, changed)
-            refusal = self._refusal(case)
-            if refusal is None:
-                self._compare_case(case)
+            if refusal := self._refusal(case):
+                refusals.append((case, refusal))
+                continue
+            accepted_count += 1
+            if self._compare_case(case) or accepted_count == ATTEMPTS_PER_STEP:
                 return
-            messages[refusal.message] += 1
-        self._coverage.add_refusal(place, kind, messages.most_common(1)[0][0])
-        self._compare_refused(case, refusal)
+        ((message, _),) = Counter(reply.message for _, reply in refusals).most_common(1)
+        if not accepted_count:
+            self._coverage.add_refusal(place, kind, message)
+        self._compare_refused(*next(pair for pair in refusals if pair[1].message == message))
 
     def _vary(self, case: Case) -> None:
         """Change a case several times. Queries are compared after each step, and the slower definitions at the end."""
@@ -137,23 +154,22 @@ class GrammarTrial(Trial):
         postgres.query("ROLLBACK")
         return refusal
 
-    def _compare_case(self, case: Case) -> None:
-        """Run a case on both servers, compare its replies and effects, and undo it."""
+    def _compare_case(self, case: Case) -> bool:
+        """Run a case on both servers, compare its replies and effects, and undo it. Return whether all was the same."""
         statements = case.statements(for_shrinking=True)
         if len(statements) == 1 and statements[0].reads_only:
             query = statements[0]
-            variant = self.rng.choice(
-                (query, query, on_columns(query), replace(self._steered(query), bind=True))
-            )
-            self._judge(case, [], [variant])
-        elif (refusal := self._refusal(case)) and refusal.error == NOT_IN_BLOCK:
-            self._is_committed = True
-            self._judge(case, [], statements)
-            self.servers.reset()
-            self.script.clear()
-            self._set_up()
-        else:
-            self._judge(case, [_BEGIN], statements)
+            steered = replace(self._steered(query), bind=True)
+            return self._judge(case, [], [self.rng.choice((query, query, on_columns(query), steered))])
+        refusal = self._refusal(case) if any(map(is_definition, case.derivations)) else None
+        if refusal is None or refusal.error != NOT_IN_BLOCK:
+            return self._judge(case, [_BEGIN], statements)
+        self._is_committed = True
+        is_same = self._judge(case, [], statements)
+        self.servers.reset()
+        self.script.clear()
+        self._set_up()
+        return is_same
 
     def _probes(self, case: Case) -> Iterator[Statement]:
         if all(map(is_query, case.derivations)):
@@ -165,30 +181,58 @@ class GrammarTrial(Trial):
         else:
             yield from probes.contents()
 
-    def _judge(self, case: Case, beginning: Sequence[Statement], statements: Sequence[Statement]) -> None:
-        """Compare a case's statements and then its probes. Raise a difference that has no excuse."""
+    def _judge(self, case: Case, beginning: Sequence[Statement], statements: Sequence[Statement]) -> bool:
+        """Compare a case's statements and then its probes, and return whether all was the same."""
         for statement in beginning:
             self.servers.run(statement)
         script: list[Statement] = []
-        for statement in chain(statements, self._probes(case)):
-            script.append(statement)
-            verdict = self.servers.run(statement)
-            if verdict.differs or verdict.kind == EXCLUDED:
-                break
-            self._count(statement, verdict)
-            if verdict.kind != SAME and len(script) <= len(statements):
-                break
-        else:
-            self._coverage.add(case.derivations)
+        verdict = self._first_obstacle(case, statements, script)
         if beginning:
             self.servers.run(_ROLLBACK)
+        if verdict is None:
+            self._coverage.add(case.derivations)
+            return True
         if verdict.differs:
             verdict = self._excused(case, script, verdict)
+        if verdict.differs:
+            self._note(Difference([*beginning, *script], verdict))
+        else:
+            self._count(script[-1], verdict)
+        return False
+
+    def _first_obstacle(
+        self, case: Case, statements: Sequence[Statement], script: list[Statement]
+    ) -> Verdict | None:
+        """Run a case, and return the verdict that ends it early, if any. `script` gathers what has been run."""
+        for statement in statements:
+            script.append(statement)
+            verdict = self.servers.run(statement)
+            if verdict.kind != SAME:
+                return verdict
+            self._count(statement, verdict)
+        for probe in self._probes(case):
+            verdict = self.servers.run(probe)
+            if (
+                probe.reads_only
+                and verdict.differs
+                and (reason := known_difference([*script, probe], verdict))
+            ):
+                verdict = replace(verdict, kind=EXCLUDED, reason=reason)
+            if verdict.differs or not probe.reads_only:
+                script.append(probe)
             if verdict.differs:
-                raise Difference([*self.script, *beginning, *script], verdict)
-            self._count(statement, verdict)
-        elif verdict.kind == EXCLUDED:
-            self._count(statement, verdict)
+                return verdict
+            self._count(probe, verdict)
+        return None
+
+    def _note(self, difference: Difference) -> None:
+        """Keep a difference for the end of the seed. After a lost connection, no further case can run."""
+        if self._first_difference is None:
+            self._first_difference = replace(difference, script=[*self.script, *difference.script])
+        else:
+            self.later_differences.append(difference)
+        if difference.verdict.actual.error == _CONNECTION_LOST:
+            raise self._first_difference
 
     def _excused(self, case: Case, script: Sequence[Statement], verdict: Verdict) -> Verdict:
         """Return an exclusion if a difference is documented or SQL allows it, and otherwise the same verdict."""
@@ -205,7 +249,7 @@ class GrammarTrial(Trial):
             last = replace(last, ordered=False)
         if returns_equal_numbers(script, verdict):
             return True
-        if fails_on_its_own(self.servers.postgres, case, verdict.actual.error):
+        if fails_on_its_own(self.servers.postgres, case, verdict.actual.error or verdict.expected.error):
             return True
         replies = other_replies(self.servers.postgres, self._tables, case, script)
         return any(compare(last, verdict.expected, reply).kind == verdict.kind for reply in replies)

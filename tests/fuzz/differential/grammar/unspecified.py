@@ -23,6 +23,7 @@ from tests.fuzz.differential.tree import Statement
 ORDERS_OF_ROWS: Final = 12
 SORT_COLUMNS_MAX: Final = 5
 _CHOICE: Final = re.compile(r"DISTINCT|GROUP|UNION|INTERSECT|EXCEPT|USING|NATURAL|\b(min|max)\(")
+_COMMA: Final = Derivation("", text=",")
 _METHODS: Final = ("hashagg", "sort", "hashjoin", "mergejoin", "nestloop", "indexscan", "presorted_aggregate")
 
 
@@ -98,13 +99,24 @@ def _with_another_sort_key(case: Case) -> Iterator[Case]:
 
 def _sorted_by(query: Derivation, key: str) -> Derivation | None:
     """Add a last key to a query's ORDER BY. Return None if that would change which rows are ties."""
+    keys = (*_distinct_keys(query), Derivation("", text=key))
+    clause = (Derivation("", text="ORDER BY"), *keys)
     *head, last = query.children
     if last.symbol != "run{tail}":
-        return replace(query, children=(*query.children, Derivation("", text=f"ORDER BY {key}")))
+        return replace(query, children=(*query.children, *clause))
     if any(str(tail).endswith("WITH TIES") for _, tail in last.items()):
         return None
     path, first = last.items()[0]
     if first.children[0].symbol != "ORDER":
-        return replace(query, children=(*head, Derivation("", text=f"ORDER BY {key}"), last))
-    longer = replace(first, children=(*first.children, Derivation("", text=f", {key}")))
+        return replace(query, children=(*head, *clause, last))
+    longer = replace(first, children=(*first.children, _COMMA, *keys))
     return replace(query, children=(*head, last.with_node(path, longer)))
+
+
+def _distinct_keys(query: Derivation) -> tuple[Derivation, ...]:
+    """Return the keys of a query's own DISTINCT ON and a comma, because they must precede other sort keys."""
+    for path, distinct in query.find("distinct"):
+        is_nested = any(path[: len(inner)] == inner for inner, _ in query.find("query_parens"))
+        if distinct.has("ON") and not is_nested:
+            return distinct.children[3], _COMMA
+    return ()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+from collections import Counter
 from collections.abc import Iterator
 from functools import cache
 from random import Random
@@ -30,6 +32,21 @@ def fragments() -> dict[str | tuple[Production, int], list[Derivation]]:
     return {key: list(fragments.values()) for key, fragments in by_text.items()}
 
 
+@cache
+def _frequencies() -> Counter[str]:
+    """Return how many examples have each symbol and each place."""
+    frequencies: Counter[str] = Counter()
+    for statement in (statement for example in examples() for statement in example):
+        frequencies.update({node.symbol for _, node in statement.walk()})
+        frequencies.update({place for place, _, _ in statement.places()})
+    return frequencies
+
+
+def _rarity(symbol_or_place: str) -> float:
+    """Return a weight that directs the changes to what sets an example apart from the others."""
+    return 1 / math.sqrt(1 + _frequencies()[symbol_or_place])
+
+
 def replace_equal(statement: Derivation, old: Derivation, operand: str) -> Derivation:
     """Replace every occurrence of an expression, as one must for a key of GROUP BY or DISTINCT ON."""
     text = str(old)
@@ -55,7 +72,8 @@ class Variations:
                 yield changed
 
     def operand(self, kind: Kind) -> str:
-        return self.rng.choice(self._type().operands(kind))
+        type_ = self._type() if self.rng.random() < 0.5 else self.rng.choice(TYPES)
+        return self.rng.choice(type_.operands(kind))
 
     def with_operand(self, statement: Derivation, path: Path, old: Derivation, operand: str) -> Derivation:
         if self.rng.random() < 0.5:
@@ -95,7 +113,8 @@ class Variations:
         for path, node in statement.walk():
             if path and (len(choices().get(node.symbol, ())) > 1 or node.symbol in ("CMP", "OP", "INTEGER")):
                 nodes.setdefault(node.symbol, []).append((path, node))
-        return self.rng.choice(self.rng.choice(list(nodes.values())))
+        (symbol,) = self.rng.choices(list(nodes), list(map(_rarity, nodes)))
+        return self.rng.choice(nodes[symbol])
 
     def _derive_again(self, statement: Derivation) -> Derivation:
         """Give a node another production. This also adds and removes optional parts and the items of lists."""
@@ -111,7 +130,8 @@ class Variations:
 
     def _fill(self, statement: Derivation) -> Derivation:
         """Replace an expression by an operand of any kind."""
-        _, path, old = self.rng.choice(list(statement.places()))
+        places = list(statement.places())
+        ((_, path, old),) = self.rng.choices(places, [_rarity(place) for place, _, _ in places])
         operand = self.operand(self.rng.choice(list(Kind)))
         return self.with_operand(statement, path, old, operand)
 
@@ -122,8 +142,10 @@ class Variations:
 
     def _retype(self, statement: Derivation) -> Derivation:
         """Give all the innermost operands of an expression another type, or make rows of them."""
-        path, expression = self.rng.choice(list(statement.find("expr")))
-        types = [self._type() for _ in range(self.rng.choice((1, 1, 2)))]
+        expressions = list(statement.find("expr"))
+        weights = [len(list(expression.find("operand"))) ** 2 for _, expression in expressions]
+        ((path, expression),) = self.rng.choices(expressions, weights)
+        types = [self._type() for _ in range(self.rng.randint(1, 2))]
         for inner, operand in reversed(list(expression.find("operand"))):
             if not any(child.has("operand") for child in operand.children):
                 fields = ", ".join(self._operand(type_) for type_ in types)

@@ -22,6 +22,7 @@ UPDATE t SET a = b, s = s || 'x' WHERE a > 1 RETURNING id, a, s
 UPDATE u AS x SET s = DEFAULT WHERE x.id = 2 RETURNING old.s, new.s
 UPDATE u SET (a, b) = (b, a) WHERE id < 4 RETURNING WITH (old AS x, new AS y) x.a, y.a
 UPDATE u SET (a, s) = (SELECT a, s FROM t WHERE t.id = u.id)
+UPDATE u SET (a) = ROW(1)
 UPDATE t SET r[1] = a, c.y = s, j['x'] = '2' WHERE id = 1
 UPDATE t SET r[1:2] = ARRAY[a, 1] WHERE id < 3
 UPDATE u x SET a = t.a FROM t WHERE t.id = x.id RETURNING x.id, t.b

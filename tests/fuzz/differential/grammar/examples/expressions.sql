@@ -1,6 +1,7 @@
 -- Operators
 
 SELECT id, a + b, a - 1, a * 2, a / 2, a % 2, a ^ 2 FROM t
+SELECT id, (a + b) * (2), (s) FROM t
 SELECT id, - a, + b, ~ a, NOT f, OPERATOR(pg_catalog.-) a FROM t
 SELECT id, a = b, a <> 1, a < b, a <= 2, a > b, a >= 1 FROM t
 SELECT id, s || 'x', r @> ARRAY[1], j -> 'x', p && p, s ~ 'a' FROM t
@@ -94,7 +95,8 @@ SELECT json_array(WITH x AS (SELECT 1) TABLE x), json_array(WITH x AS (SELECT a 
 SELECT id, json_exists(j, '$.x ? (@ > $least)' PASSING a AS least, b AS TABLE FALSE ON ERROR) FROM t
 SELECT id, json_exists(j, 'strict $.x' TRUE ON ERROR), json_exists(j, 'strict $.y' UNKNOWN ON ERROR) FROM t
 SELECT id, json_value(j, '$.x' RETURNING int DEFAULT 0 ON EMPTY DEFAULT 1 ON ERROR) FROM t
-SELECT id, json_value(j, '$.x' NULL ON EMPTY ERROR ON ERROR), json_query(j, '$.z' EMPTY ON EMPTY) FROM t
+SELECT id, json_value(j, '$.x' NULL ON EMPTY ERROR ON ERROR) FROM t
+SELECT id, json_query(j, '$.z' EMPTY ON EMPTY) FROM t WHERE j IS NOT NULL
 SELECT id, json_query(j, '$.y[*]' WITH CONDITIONAL ARRAY WRAPPER EMPTY ARRAY ON EMPTY) FROM t
 SELECT id, json_query(j, '$.*' WITH UNCONDITIONAL WRAPPER), json_query(j, '$.x' WITHOUT WRAPPER KEEP QUOTES) FROM t
 SELECT id, json_query(j, '$.x' RETURNING text OMIT QUOTES ON SCALAR string EMPTY OBJECT ON ERROR) FROM t

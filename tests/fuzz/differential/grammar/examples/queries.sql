@@ -57,6 +57,7 @@ SELECT a, s, max(id) FROM t GROUP BY ALL a, s HAVING count(*) > 0 ORDER BY a, s
 SELECT a + 1 AS b, min(s) FROM u GROUP BY a + 1 HAVING a + 1 > 1
 SELECT id, s, count(*) FROM u GROUP BY id
 SELECT a, b, count(*) FROM t GROUP BY ROLLUP (a, b)
+SELECT a, b, count(*) FROM u GROUP BY CUBE (a, b)
 SELECT a, s, sum(id), grouping(a, s) FROM u GROUP BY CUBE (a, s)
 SELECT a, b, count(*) FROM t GROUP BY GROUPING SETS ((a, b), a, ())
 SELECT a, b, count(*) FROM t GROUP BY DISTINCT a, ROLLUP (a, b)
