@@ -265,3 +265,7 @@ class Since:
     """A stored ON CONFLICT may spell its index differently, or select it by a parameter."""
     IMMUTABLE_BODIES: Final = 22
     """Indexes, generated columns and partition keys may use simple SQL functions that are not marked IMMUTABLE."""
+    ROW_BETWEEN: Final = 22
+    """BETWEEN compares row constructors field by field in stored definitions too (`binder.scalar.compat`)."""
+    ROW_KEYS_AND_PARTS: Final = 22
+    """Stored definitions may have `ROW(…)` as one key of a grouping set, and parts of columns in `SET (…) = …`."""

@@ -448,7 +448,10 @@ class Txn(ReadView, Protocol):
 
     @property
     def has_abandoned_requests(self) -> bool:
-        """Whether a lock request has got no answer, so that `downgrade_locks` will release what it may hold."""
+        """Whether a lock request has got no answer, so that it may hold locks that nothing needs."""
+
+    async def release_abandoned_locks(self) -> None:
+        """Withdraw such requests, and release whatever they have got (rule K14)."""
 
     async def downgrade_locks(self, mark: LockMark) -> None:
         """Weaken the locks taken since `mark`, after a rollback to a savepoint.

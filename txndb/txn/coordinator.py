@@ -311,6 +311,9 @@ class Transaction:
     def has_abandoned_requests(self) -> bool:
         return bool(self.attempt.footprint.abandoned)
 
+    async def release_abandoned_locks(self) -> None:
+        await unlocking.release_abandoned(self._gateway.sender, self.attempt)
+
     async def downgrade_locks(self, mark: LockMark) -> None:
         await unlocking.downgrade_since(self._gateway, self.attempt, mark)
 

@@ -55,6 +55,7 @@ class Parents:
         self.audit_share = rng.choice((0.0, 0.15))
         self.changing_share = rng.choice((0.0, 0.5))
         self.cancel_share = rng.choice((0.0, 0.2))
+        self.cursor_share = rng.choice((0.0, 0.3))
         self._operations = 0
 
     async def set_up(self, client: SqlClient) -> None:
@@ -126,7 +127,8 @@ class Parents:
         if rng.random() < 0.5:
             await _lock(client, _PARENTS, "SHARE")
         await self._maybe_lock_and_undo(client)
-        if not await _lock(client, parent, strength):
+        lock = _fetch if self.cursor_share and rng.random() < self.cursor_share else _lock
+        if not await lock(client, parent, strength):
             return False
         await self._maybe_lock_and_undo(client)
         return True
@@ -195,6 +197,15 @@ async def _lock(client: SqlClient, parent: int, strength: str) -> bool:
     return bool(
         (await client.statement(f"SELECT id FROM parents WHERE id = $1 FOR {strength}", (parent,))).rows
     )
+
+
+async def _fetch(client: SqlClient, parent: int, strength: str) -> bool:
+    """Lock a parent by fetching it from a cursor, which has another row too."""
+    query = f"SELECT id FROM parents WHERE id BETWEEN $1 AND $1 + 1 ORDER BY id FOR {strength}"
+    await client.statement(f"DECLARE taken CURSOR FOR {query}", (parent,))
+    rows = (await client.statement("FETCH taken")).rows
+    await client.statement("CLOSE taken")
+    return [tuple(row) for row in rows] == [(parent,)]
 
 
 async def _count_children(client: SqlClient, parent: int) -> int:

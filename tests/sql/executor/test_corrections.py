@@ -298,3 +298,36 @@ def test_check_of_a_moved_row_waits_for_the_cascades_if_set_default_has_rewritte
         assert (await outcome(session, "UPDATE t SET id = id - 2, r = 99")).error == "23503"
 
     run_async(scenario())
+
+
+def test_older_between_on_rows_keeps_its_stored_results_but_is_corrected_in_views() -> None:
+    outside = "(a, b) NOT BETWEEN (1, 1) AND (1, 9)"
+
+    async def run() -> None:
+        database = Database(version=Since.ROW_BETWEEN - 1)
+        session = await database.session()
+        for sql in (
+            f"CREATE FUNCTION f(a int, b int) RETURNS bool IMMUTABLE LANGUAGE sql AS $$ SELECT {outside} $$",
+            f"CREATE TABLE older (a int, b int, g bool GENERATED ALWAYS AS ({outside}) STORED)",
+            f"CREATE INDEX ON older (a) WHERE {outside}",
+            "CREATE INDEX ON older (f(a, b))",
+            f"CREATE VIEW v AS SELECT {outside} FROM older",
+            "INSERT INTO older VALUES (1, NULL)",
+        ):
+            await session.execute(sql)
+        await database.upgrade(Since.ROW_BETWEEN)
+        for sql in (
+            f"CREATE TABLE newer (a int, b int, g bool GENERATED ALWAYS AS ({outside}) STORED)",
+            "INSERT INTO newer VALUES (1, NULL)",
+            "UPDATE older SET a = 1",
+            "SET enable_seqscan = off",
+        ):
+            await session.execute(sql)
+        assert await rows(session, "SELECT older.g, f(1, NULL), newer.g FROM older, newer") == [
+            (True, True, None)
+        ]
+        assert await rows(session, f"SELECT FROM older WHERE a = 1 AND {outside}") == []
+        assert await rows(session, "TABLE v") == [(None,)]
+        assert await rows(session, "INSPECT TABLE older") == []
+
+    run_async(run())

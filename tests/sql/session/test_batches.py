@@ -360,3 +360,21 @@ def test_sql_execute_fails_if_ddl_changed_its_result_columns() -> None:
         assert await _committed_keys(db) == []
 
     run_async(run())
+
+
+def test_named_portal_locks_its_rows_as_they_are_fetched() -> None:
+    async def run() -> None:
+        database = Database()
+        session, other = await database.session(), await database.session()
+        await session.execute("CREATE TABLE jobs AS SELECT generate_series(1, 9) AS id")
+        await session.execute("BEGIN ISOLATION LEVEL READ COMMITTED")
+        await session.prepare("take", "SELECT id FROM jobs ORDER BY id FOR UPDATE")
+        session.bind("queue", "take")
+        assert (await session.run_portal("queue", 2)).rows == [(1,), (2,)]
+        await session.execute("DELETE FROM jobs WHERE id = 3")
+        assert (await session.run_portal("queue", 1)).rows == [(4,)]
+        free = await other.execute("SELECT min(id) FROM (SELECT id FROM jobs FOR UPDATE SKIP LOCKED) free")
+        assert free.rows == [(5,)]
+        assert (await session.execute("FETCH queue")).rows == [(5,)]
+
+    run_async(run())

@@ -147,7 +147,7 @@ AT_REST: Final = BACKGROUND.but(seconds=0.1)
 def reclaiming(*stresses: str, **parameters: float) -> Scene:
     """Return a scene in which the locks of the parents workload meet one election after another."""
     usual = {"parents_in_use": 3, "pause_s": 2.0, "pause_share": 0.0, "audit_share": 0.0}
-    usual |= {"changing_share": 0.0, "cancel_share": 0.0}
+    usual |= {"changing_share": 0.0, "cancel_share": 0.0, "cursor_share": 0.0}
     return Scene(
         "parents",
         "reelections",

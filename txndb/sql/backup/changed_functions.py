@@ -82,6 +82,7 @@ def _behavior(function: FunctionDesc) -> tuple[object, ...]:
         function.effective_volatility,
         function.settings,
         function.is_corrected,
+        function.has_row_between,
         tuple(argument.type_oid for argument in (*function.arguments, function.result)),
         tuple(definition.tree for definition in definitions_in(function)),
     )

@@ -34,6 +34,7 @@ from txndb.sql.plan.row_sources import RowSource
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import NAME, TYPE_EXTENSIONS, UNKNOWN, SqlType, is_type_name, yields_to_users
 from txndb.sql.types.postgres_versions import BY_MAJOR, POSTGRES_15
+from txndb.txn.api import Lock
 
 
 class ScopeColumn(msgspec.Struct):
@@ -186,8 +187,12 @@ class BindContext:
     """The cluster version, if this context binds the definitions of a DDL statement."""
     cursor_query: ast.Query | None = None
     """The statement, if it is the query of a cursor."""
+    lock_strengths: Mapping[int, Lock] = MappingProxyType({})
+    """The strength of each scan's locking clause, by the id of the scan's first column."""
     row_sources: tuple[RowSource, ...] = ()
     """The tables whose keys have been added to the result of `cursor_query`."""
+    locking_query_count = 0
+    """The number of queries with a locking clause that have been bound."""
     is_restored = False
     """Whether the syntax that is being bound was restored from a stored definition, and so has no position."""
     is_as_stored = False
@@ -202,6 +207,8 @@ class BindContext:
         context: EvalContext,
     ) -> None:
         self.catalog = catalog
+        self.subquery_names: dict[int, str] = {}
+        """See `column_names.SubqueryNames`."""
         self.info = info
         self.virtual = virtual
         self.required_privileges = RequiredPrivileges(info.acl_checker(catalog))
@@ -291,12 +298,12 @@ class BindContext:
                 hint="See txndb_cluster_version in /metrics.",
             )
 
-    def corrects(self, node: ast.Correctable) -> bool:
+    def corrects(self, node: ast.Correctable, since: int = Since.CORRECTED_EXPRESSIONS) -> bool:
         """Return whether an expression has its corrected meaning, and record that if it is to be stored."""
         if node.is_uncorrected:
             return False
         if resolver := self.resolving(node):
-            if self.cluster_version < Since.CORRECTED_EXPRESSIONS:
+            if self.cluster_version < since:
                 return False
             resolver.corrected.add(node.pos)
         return True

@@ -126,11 +126,13 @@ async def rollback_to(
     """ROLLBACK TO SAVEPOINT."""
     found = _in_block(block, "ROLLBACK TO SAVEPOINT")
     mark = await session.transactions.rollback_to(found, node.name)
-    if found.txn is not None and (not session.queries.any_unfinished or found.locks_reads):
+    if found.txn is not None:
         if found.txn.has_abandoned_requests:
             # The short timeout that has canceled the request must not also fail the rollback (rule K14).
             session.guard.defer_interrupts()
-        await found.txn.downgrade_locks(mark.locks)
+            await found.txn.release_abandoned_locks()
+        if not session.queries.any_unfinished or found.locks_reads:
+            await found.txn.downgrade_locks(mark.locks)
     return Result("ROLLBACK")
 
 

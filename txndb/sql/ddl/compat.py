@@ -83,7 +83,7 @@ class _TextContext(BindContext):
 
     uses: tuple[int, ...] = ()
 
-    def corrects(self, node: ast.Correctable) -> bool:
+    def corrects(self, node: ast.Correctable, since: int = Since.CORRECTED_EXPRESSIONS) -> bool:
         return False
 
     def search_relation(self, name: ast.Name) -> Relation | VirtualTable:

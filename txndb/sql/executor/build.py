@@ -64,7 +64,7 @@ from txndb.sql.executor.writes.writer import ParentsOf
 from txndb.sql.optimizer.nearest import is_distance
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import OUTER_PARAM, Call, Case, Col, Const, Expr, ExprIndex, columns_of, is_volatile
-from txndb.sql.plan.logical import ApplyKind, JoinKind
+from txndb.sql.plan.logical import AT_FETCH, ApplyKind, JoinKind
 from txndb.sql.types import EvalContext, group_key, sort_key
 from txndb.sql.types.core import BOOL, SqlType
 from txndb.txn.api import Lock
@@ -139,13 +139,13 @@ class Builder:
 
     def _row_locking(self, node: ph.IndexScan) -> ViewChoice | None:
         """Return what applies a scan's locking clause or reads a reference table, or None if the statement's view will
-        do. Also count the scan if it locks rows without NOWAIT.
+        do. Also count the scan if it locks rows for its statement, and waits.
         """
         if node.table.is_reference:
             if not (node.lock or node.wait_policy):
                 return UnderCatalogLease(node.table)
             self.locked_references.add(node.table.id)
-        self._locking += bool(node.lock) and node.wait_policy != "NOWAIT"
+        self._locking += bool(node.lock) and node.wait_policy not in ("NOWAIT", AT_FETCH)
         locking = ScanLocking(self.catalog, node) if node.wait_policy else None
         return locking if locking is not None and locking.is_needed else None
 
@@ -231,6 +231,8 @@ class Builder:
     def _limit(self, node: ph.LimitRows) -> ops.Operator:
         null = Const(BOOL, None)
         bounds = row_tuple(self.gen(), (node.limit or null, node.offset or null))
+        if node.ties:
+            return ops.LimitWithTies(self.build(node.input), bounds, self._held_keys(node.input, node.ties))
         below = node.input.input if isinstance(node.input, ph.ProjectRows) else node.input
         parts = tuple(part for part in (node.limit, node.offset) if part is not None)
         is_pushed = (

@@ -85,6 +85,7 @@ class Executable:
     writes_references = False
     checked_children: frozenset[int] = frozenset()
     shares_rows = False
+    _recheck: Executable | None = None
     handles_large_values = False
     """Whether the plan has yield points that it reaches only with large values or many rows."""
     may_wait = False
@@ -156,6 +157,13 @@ class Executable:
         self.may_wait = plan.has_effects or is_large or self.handles_large_values
         if not (is_large or self.locked_references):
             self.by_key = compile_by_key(plan, self.operator, builder.catalog, self.uses)
+
+    def recheck(self, catalog: Catalog) -> Executable:
+        """Return the compiled `Plan.recheck`. Most cursors never need it."""
+        if self._recheck is None:
+            assert self.plan.recheck is not None
+            self._recheck = Executable(catalog, self.plan.recheck)
+        return self._recheck
 
     def parameters(self, values: Sequence[Datum]) -> Sequence[Datum]:
         """Return the run-time parameter list: `values`, then empty places for the outer columns of correlated

@@ -1,8 +1,11 @@
-"""Follows the rows of open cursors through their transaction's writes, for WHERE CURRENT OF.
+"""Follows the rows of open cursors through their transaction's writes, for WHERE CURRENT OF and FOR UPDATE.
 
 A cursor knows a row by the primary key that it had at DECLARE. The transaction may since have changed that key, or have
 deleted the row and given its key to another. So each cursor keeps a log of those two kinds of change to its tables.
 A log that grows too large is given up, which fails only a later WHERE CURRENT OF, and never the write.
+
+A cursor with a locking clause skips the rows that its transaction has written since it was opened. While there is such
+a cursor, the number of each row's last write is kept in the transaction's notes, which spill and roll back.
 """
 
 from __future__ import annotations
@@ -10,17 +13,22 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 from txndb.errors import LimitError, TxndbError
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.executor.spill.accounts import LastingAccount
-from txndb.sql.executor.table import Row
+from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.executor.unlocked_rows import UnlockedRow
 from txndb.sql.plan.row_sources import RowKey, RowSource
+from txndb.txn.api import Txn
+from txndb.txn.buffer.write_buffer import WriteBuffer
+from txndb.txn.coordinator import Transaction
 
 CHANGES_MAX: Final = 100_000
 _CHANGE_BYTES: Final = 512
+_WRITTEN: Final = b"\0written "
+"""The prefix of the note on a row's last write. No row's key has it."""
 _WRITE: Final = attrgetter("write")
 
 
@@ -119,19 +127,51 @@ def _size_bytes(change: _Change) -> int:
     return _CHANGE_BYTES + len(change.old) + len(repr(change.new))
 
 
+class RowWatch(NamedTuple):
+    """Tells which rows of some tables a transaction has written after its write number `since`."""
+
+    notes: WriteBuffer
+    table_ids: frozenset[int]
+    since: int
+
+    def written_among(self, keys: Sequence[bytes]) -> set[bytes]:
+        noted = self.notes.values_at(None, [_WRITTEN + key for key in keys])
+        return {
+            note.removeprefix(_WRITTEN)
+            for note, write in noted.items()
+            if int.from_bytes(write or b"") > self.since
+        }
+
+
 class KeyChanges:
-    """Numbers the updates and deletions of a transaction, and passes them to the logs of its open cursors."""
+    """Numbers the writes of a transaction, and passes them to the logs and watches of its open cursors."""
 
     def __init__(self, open_logs: Callable[[], Iterable[KeyLog]]) -> None:
         self._open_logs = open_logs
+        self._watches: list[RowWatch] = []
         self.write_count = 0
         self.unlocked_rows: dict[tuple[str, str], UnlockedRow] = {}
         """The rows to check when the running statement ends, by the names of their cursor and table."""
 
-    def note(self, table_id: int, old: Sequence[Row], new: Sequence[Row]) -> None:
+    def watch(self, txn: Txn, table_ids: frozenset[int]) -> RowWatch:
+        """Begin to note which rows of these tables are written."""
+        self.write_count += 1  # No two watches are equal.
+        self._watches.append(RowWatch(cast(Transaction, txn).notes(), table_ids, self.write_count))
+        return self._watches[-1]
+
+    def unwatch(self, watch: RowWatch) -> None:
+        if watch in self._watches:
+            self._watches.remove(watch)
+
+    def note(self, codec: TableCodec, old: Sequence[Row], new: Sequence[Row]) -> None:
+        """Record that the rows `old` were replaced by the rows `new`. Either may be empty."""
+        table_id = codec.table.id
         self.write_count += 1
-        for log in self._open_logs():
+        for log in self._open_logs() if old else ():
             log.note(self.write_count, table_id, old, new)
+        if watch := next((watch for watch in self._watches if table_id in watch.table_ids), None):
+            keys = (_WRITTEN + codec.key_of(row) for row in (*old, *new))
+            watch.notes.put_all(dict.fromkeys(keys, self.write_count.to_bytes(8)))
 
     def undo_after(self, write: int) -> None:
         for log in self._open_logs():

@@ -220,7 +220,7 @@ class StatementView:
                 self._held[lock] = KeySet(txn.memory, txn.attempt_id)
             if not keys:
                 continue
-            values = await self._locked(keys, lock)
+            values = await lock_and_read(txn, keys, lock)
             self._held[lock].add_all(keys)
             # Values are compared too, because timestamps can mislead if a clock is wrong (rule T5).
             if not choice.has_changed and values != list(map(seen.get, keys)):
@@ -246,12 +246,13 @@ class StatementView:
         forgotten_keys = list(filterfalse(seen.__contains__, newest))
         return await self.snapshot.get(forgotten_keys) != list(map(newest.get, forgotten_keys))
 
-    async def _locked(self, keys: list[bytes], lock: Lock) -> list[bytes | None]:
-        """Lock rows, and return their newest values."""
-        if lock is not Lock.KEY_SHARE:
-            return await self.txn.get(keys, lock)
-        await self.txn.get([existence_key_of(key) for key in keys], Lock.SHARED)
-        return await self.txn.unlocked_view(at_once=True).get(keys)
+
+async def lock_and_read(txn: Txn, keys: list[bytes], lock: Lock) -> list[bytes | None]:
+    """Lock rows, and return their newest values."""
+    if lock is not Lock.KEY_SHARE:
+        return await txn.get(keys, lock)
+    await txn.get([existence_key_of(key) for key in keys], Lock.SHARED)
+    return await txn.unlocked_view(at_once=True).get(keys)
 
 
 def read_committed_view(view: ReadView) -> StatementView | None:

@@ -21,7 +21,7 @@ from txndb.sql.optimizer.conditions import substitute
 from txndb.sql.optimizer.context import ALL_ROWS, Order, PlanContext, Wanted, above, compact, layout_fields
 from txndb.sql.optimizer.joins.search import JoinSearch
 from txndb.sql.optimizer.properties import has_own_order
-from txndb.sql.optimizer.sorting import as_order, plan_limit, plan_sort, sort_rows
+from txndb.sql.optimizer.sorting import as_order, plan_first_ranks, plan_limit, plan_sort, sort_rows
 from txndb.sql.optimizer.subplans import plan_apply
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan import physical as ph
@@ -176,7 +176,10 @@ class PhysicalPlanner:
         order = node.calls[0].order
         items = (*(lo.SortItem(key) for key in partition), *(lo.SortItem(*key) for key in order))
         rows = lo.Sort(node.input.columns, node.input, items) if items else node.input
-        below = self.choose(rows, Wanted(wanted.order if items else ()))
+        if node.last_rank is None:
+            below = self.choose(rows, Wanted(wanted.order if items else ()))
+        else:
+            below = plan_first_ranks(self._context, self.choose, rows, items, node.last_rank)
         window_columns = node.columns[len(node.input.columns) :]
         layout = below.layout | {column.id: below.width + at for at, column in enumerate(window_columns)}
         fields = above(

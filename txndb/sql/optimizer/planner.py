@@ -35,6 +35,7 @@ from txndb.sql.optimizer.rules.fold_constants import fold
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import CallProcedure
 from txndb.sql.parse.walk import nodes_in
+from txndb.sql.plan.cursor_locks import CursorLocks
 from txndb.sql.plan.expr import Call, Col, Const, Expr, columns_of
 from txndb.sql.plan.logical import (
     Apply,
@@ -75,6 +76,9 @@ class Rewritten(msgspec.Struct, frozen=True):
     locks: bool = False
     as_of: ast.Expr | None = None
     procedure: RoutineCall | None = None
+    cursor_locks: CursorLocks | None = None
+    recheck: Rewritten | None = None
+    """See `Plan.recheck`."""
     query: Logical | None = None
     """The logical plan if the statement is a query, and otherwise None."""
 
@@ -158,10 +162,22 @@ def plan_statement(
         outer_count=bind_context.outer_count,
         wants_constants=frozenset().union(*map(_wants_constants, roots)),
     )
+    if bound.cursor_locks is not None:
+        plan = _with_cursor_locks(bind_context, plan, bound)
     if not context.has_choices:
         return plan
     choices = PlanChoices(lambda new_context: msgspec.structs.replace(plan, **choose(new_context)), context)
     return msgspec.structs.replace(plan, choices=choices)
+
+
+def _with_cursor_locks(bind_context: BindContext, plan: Plan, bound: Rewritten) -> Plan:
+    """Complete the plan of a cursor with a locking clause. One that locks at FETCH never starts again."""
+    if bound.recheck is not None:
+        plan = msgspec.structs.replace(plan, rechecks_rows=False, skips_locked=False)
+        context = PlanContext(bind_context.info, bind_context.context, None, locking=True)
+        operators = _choose_operators(bound.recheck, [], bind_context.outer_count, context)
+        plan = msgspec.structs.replace(plan, recheck=msgspec.structs.replace(plan, **operators))
+    return msgspec.structs.replace(plan, cursor_locks=bound.cursor_locks)
 
 
 def _must_see_writes(roots: tuple[Root, ...]) -> bool:
@@ -266,19 +282,28 @@ def _type_time_parameters(param_types: list[SqlType | None], as_of: ast.Expr) ->
 def _bind_query(bind_context: BindContext, node: ast.Query) -> Rewritten:
     if isinstance(node.body, ast.Select) and len(node.body.targets) > TARGETS_MAX:
         raise too_many_targets()
-    logical, names = QueryBinder(bind_context).bind_query(node, Scope())
-    columns = logical.columns
+    binder = QueryBinder(bind_context)
+    logical, names = binder.bind_query(node, Scope())
     if len(names) > TARGETS_MAX:
         raise too_many_targets()
-    logical = rewrite(logical, bind_context.info.planner_settings.disabled_rules)
-    locks = bool(bind_context.wait_policies)
     as_of = node.body.as_of if isinstance(node.body, ast.Select) else None
-    output = output_columns(bind_context, names, columns[: len(names)])
+    query = _rewrite_query(bind_context, logical, names, as_of)
+    if (cursor := binder.locking_cursor) is None:
+        return query
+    recheck = cursor.recheck and _rewrite_query(bind_context, cursor.recheck, names, as_of)
+    return msgspec.structs.replace(query, cursor_locks=cursor.locks, recheck=recheck)
+
+
+def _rewrite_query(
+    bind_context: BindContext, logical: Logical, names: list[str], as_of: ast.Expr | None
+) -> Rewritten:
+    columns = logical.columns
+    logical = rewrite(logical, bind_context.info.planner_settings.disabled_rules)
     return Rewritten(
         lambda planner: compact(planner.choose(logical, ALL_ROWS), columns),
-        output=output,
+        output=output_columns(bind_context, names, columns[: len(names)]),
         kind=StatementKind.SELECT,
-        locks=locks,
+        locks=bool(bind_context.wait_policies),
         as_of=as_of,
         query=logical,
     )

@@ -17,6 +17,7 @@ from txndb.sql.binder.query.virtual_columns import expand_virtual_columns
 from txndb.sql.binder.scalar.calls import result_type
 from txndb.sql.binder.scalar.coerce import resolve_type_name
 from txndb.sql.binder.scalar.collations import find_collation, under_collation
+from txndb.sql.binder.scalar.compat import uncorrected_in
 from txndb.sql.binder.scalar.domains import find_domain
 from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows
 from txndb.sql.binder.scalar.fields import place_of_field
@@ -140,7 +141,7 @@ def bind_body(
         for type_, argument in zip(call.types, function.arguments, strict=True)
     ]
     is_stored = function.is_immutable or bind_context.context.semantics.is_stored
-    is_uncorrected = is_stored and not function.is_corrected
+    uncorrected = uncorrected_in(function) if is_stored else ()
     if function.language == "sql":
         inputs = function.inputs
         text = function.body
@@ -157,7 +158,7 @@ def bind_body(
             for input_type, argument in zip(declared, function.arguments, strict=True)
             if argument.mode in "ibv"
         ]
-        return BoundBody(code, declared, Variables(slots, len(inputs), is_uncorrected=is_uncorrected))
+        return BoundBody(code, declared, Variables(slots, len(inputs), uncorrected=uncorrected))
     names = [argument.name for argument in function.arguments]
     slots = argument_slots(function.name, function.arguments) | {
         (f"${at + 1}",): at for at in range(len(names))
@@ -174,7 +175,7 @@ def bind_body(
         routine,
         declared,
         Variables(
-            slots, len(function.arguments), routine.conflict, is_uncorrected, _trigger_rows(slots, trigger)
+            slots, len(function.arguments), routine.conflict, uncorrected, _trigger_rows(slots, trigger)
         ),
     )
 

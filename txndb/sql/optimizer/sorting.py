@@ -16,9 +16,9 @@ from txndb.sql.optimizer.nearest import nearest_search
 from txndb.sql.optimizer.properties import has_own_order
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan import physical as ph
-from txndb.sql.plan.expr import Col, Expr, is_volatile
+from txndb.sql.plan.expr import Col, Const, Expr, is_volatile
 from txndb.sql.plan.logical import JoinKind
-from txndb.sql.types.core import BPCHAR, INT8
+from txndb.sql.types.core import BOOL, BPCHAR, INT8
 
 LIMIT_DEFAULT: Final = 50.0
 
@@ -118,7 +118,7 @@ def plan_limit(context: PlanContext, choose: Chooser, node: lo.Limit, wanted: Wa
     count = (
         inf
         if node.limit is None
-        else context.estimator.values.estimate(bounds, _rows_read, LIMIT_DEFAULT, 1.0)
+        else context.estimator.values.estimate(node.expected_bounds or bounds, _rows_read, LIMIT_DEFAULT, 1.0)
     )
     rows = choose(node.input, ALL_ROWS).rows
     count = min(rows, count)
@@ -142,6 +142,19 @@ def plan_limit(context: PlanContext, choose: Chooser, node: lo.Limit, wanted: Wa
         limited = ph.LimitRows(limit=node.limit, offset=node.offset, **above(below.input, **estimates))
         return replace(below, input=limited, **estimates)
     return ph.LimitRows(limit=node.limit, offset=node.offset, **above(below, **estimates))
+
+
+def plan_first_ranks(
+    context: PlanContext, choose: Chooser, rows: lo.Logical, items: tuple[lo.SortItem, ...], last_rank: Expr
+) -> ph.Physical:
+    """Plan rows that are sorted by `items` up to the number `last_rank`, and the peers of that row."""
+    all_count = choose(rows, ALL_ROWS).rows
+    bounds = last_rank.children() or (last_rank,)
+    count = min(all_count, context.estimator.values.estimate(bounds, _rows_read, LIMIT_DEFAULT, 1.0))
+    below = choose(rows, Wanted((), count / all_count))
+    cost = costs.for_fraction(below.startup_cost, below.cost, count / all_count)
+    ties = tuple(item.expr for item in items) or (Const(BOOL, True),)
+    return ph.LimitRows(limit=last_rank, offset=None, ties=ties, **above(below, rows=count, cost=cost))
 
 
 def _skips_entries(plan: ph.Physical) -> bool:

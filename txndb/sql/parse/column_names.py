@@ -2,15 +2,35 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from types import MappingProxyType
+
 from txndb.sql.parse import ast
 
-
-def output_name(node: ast.Expr) -> str:
-    """PostgreSQL's name for an unnamed output column."""
-    return _figured_name(node)[0] or "?column?"
+SubqueryNames = Mapping[int, str]
+"""The name of the column of each scalar subquery that has been bound, by the `id` of its syntax."""
 
 
-def _figured_name(node: ast.Expr) -> tuple[str, bool]:
+def output_name(node: ast.Expr, subqueries: SubqueryNames = MappingProxyType({})) -> str:
+    """PostgreSQL's name for an unnamed output column. That of `(SELECT * …)` is known only after binding."""
+    return _figured_name(node, subqueries)[0] or "?column?"
+
+
+def first_operand(body: ast.QueryBody) -> ast.Select | ast.Values:
+    """Return the leftmost SELECT or VALUES of a query, which names its columns."""
+    while isinstance(body, ast.Query | ast.SetOperation):
+        body = body.body if isinstance(body, ast.Query) else body.operands[0]
+    return body
+
+
+def _first_name(query: ast.Query) -> str:
+    first = first_operand(query)
+    if isinstance(first, ast.Values):
+        return "column1"
+    return next((target.alias or output_name(target.expr) for target in first.targets), "?column?")
+
+
+def _figured_name(node: ast.Expr, subqueries: SubqueryNames) -> tuple[str, bool]:
     """Return the output column name that an expression suggests ("" if none), and whether that name is strong.
 
     The name of a column or a function is strong, which means that it survives an enclosing cast, or a CASE whose ELSE
@@ -27,17 +47,19 @@ def _figured_name(node: ast.Expr) -> tuple[str, bool]:
         case ast.SqlValueFunction():
             return node.name, True
         case ast.Cast():
-            inner, good = _figured_name(node.arg)
+            inner, good = _figured_name(node.arg, subqueries)
             return (inner, True) if good else (node.type.name, False)
         case ast.Case():
-            inner, good = _figured_name(node.otherwise) if node.otherwise is not None else ("", False)
+            inner, good = (
+                _figured_name(node.otherwise, subqueries) if node.otherwise is not None else ("", False)
+            )
             return (inner, True) if good else ("case", False)
         case ast.Collate():
-            return _figured_name(node.arg)
+            return _figured_name(node.arg, subqueries)
         case ast.Binary(op="OVERLAPS"):
             return "overlaps", True
         case ast.Subscript() | ast.Slice():
-            return _figured_name(node.base)
+            return _figured_name(node.base, subqueries)
         case ast.Exists():
             return "exists", True
         case ast.ArrayExpr() | ast.ArraySubquery():
@@ -46,6 +68,6 @@ def _figured_name(node: ast.Expr) -> tuple[str, bool]:
             return "row", True
         case ast.FieldSelect():
             return node.field, True
-        case ast.ScalarSubquery(query=ast.Query(body=ast.Select(targets=targets))) if targets:
-            return targets[0].alias or output_name(targets[0].expr), True
+        case ast.ScalarSubquery():
+            return subqueries.get(id(node.query)) or _first_name(node.query), True
     return "", False

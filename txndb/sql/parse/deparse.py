@@ -311,8 +311,11 @@ class _Deparser:
             case ast.CommonTable():
                 return self._cte(n)
             case ast.Assignment():
-                target = self._indirection(n.target, enclose=False) if n.target else quote_ident(n.columns[0])
-                return f"{_names(n.columns) if n.multiple else target} = {self.sql(n.value)}"
+                targets = ", ".join(
+                    self._indirection(part, enclose=False) if part else quote_ident(column)
+                    for column, part in zip(n.columns, n.targets, strict=True)
+                )
+                return f"{f'({targets})' if n.multiple else targets} = {self.sql(n.value)}"
             case ast.OnConflict():
                 keys_text = ", ".join(deparse_element(e.expr) for e in n.elements)
                 return _words(
@@ -331,7 +334,10 @@ class _Deparser:
         if items and items[0] == ast.GroupingSet("DISTINCT", ()):
             return f"DISTINCT {self._grouping(items[1:])}"
         return ", ".join(
-            f"({self._grouping(i.items)})" if isinstance(i, ast.RowExpr) else self.sql(i) for i in items
+            f"({self._grouping(i.items)})"
+            if isinstance(i, ast.RowExpr) and not i.has_key_word
+            else self.sql(i)
+            for i in items
         )
 
     def _cte(self, n: ast.CommonTable) -> str:

@@ -97,13 +97,15 @@ _LOOKAHEAD_TOKENS: Final[dict[str, tuple[frozenset[str], str]]] = {
     "WITHOUT": (frozenset(("TIME",)), "WITHOUT_LA"),
     "RETURNS": (frozenset(("NULL",)), "RETURNS_LA"),
     "AS": (frozenset(("OF",)), "AS_LA"),
+    "ROW": (frozenset(("ONLY", "WITH")), "ROW_LA"),
+    "ROWS": (frozenset(("ONLY", "WITH")), "ROWS_LA"),
     "XMLPARSE": (_PAREN, "XMLPARSE_LA"),
     "XMLSERIALIZE": (_PAREN, "XMLSERIALIZE_LA"),
 }
 """Keywords that become a different token when certain words follow, as in PostgreSQL's base_yylex.
 
 Each entry gives those words and the new token kind. For example, NOT before BETWEEN becomes NOT_LA. AS OF must also be
-followed by SYSTEM, and WITH TIME by ZONE. WITH before UNIQUE has a token of its own.
+followed by SYSTEM, WITH TIME by ZONE, and ROW WITH or ROWS WITH by TIES. WITH before UNIQUE has a token of its own.
 """
 _AFTER_TARGET: Final = words(
     """COMMA RPAR SEMICOLON EOF FROM INTO WHERE GROUP HAVING WINDOW ORDER LIMIT OFFSET FETCH FOR UNION INTERSECT EXCEPT
@@ -256,6 +258,8 @@ def resolve_lookaheads(tokens: list[Token]) -> list[Token]:
         if rule[1] == "AS_LA" and tokens[at + 2][0] != "SYSTEM":
             continue
         if (token[0], tokens[at + 1][0]) == ("WITH", "TIME") and tokens[at + 2][0] != "ZONE":
+            continue
+        if tokens[at + 1][0] == "WITH" and tokens[at + 2][0] != "TIES":
             continue
         if rule[0] is _PAREN and not _begins_xml_operand(tokens, at + 2):
             continue

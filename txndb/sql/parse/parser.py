@@ -25,6 +25,7 @@ from txndb.sql.bridge import yield_point
 from txndb.sql.parse import ast, lalr
 from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.actions.index import ACTIONS
+from txndb.sql.parse.column_names import first_operand
 from txndb.sql.parse.keywords import words
 from txndb.sql.parse.precedence import too_deep
 from txndb.sql.parse.tokens import Token, check_length, tokenize
@@ -168,11 +169,23 @@ def _rewrite_select_into(tree: ast.Statement) -> ast.Statement:
     """Rewrite SELECT … INTO as CREATE TABLE … AS."""
     if isinstance(tree, ast.Explain):
         return msgspec.structs.replace(tree, statement=_rewrite_select_into(tree.statement))
-    if not isinstance(tree, ast.Query) or not isinstance(tree.body, ast.Select) or tree.body.into is None:
+    if not isinstance(tree, ast.Query):
         return tree
-    into = tree.body.into
-    query = msgspec.structs.replace(tree, body=msgspec.structs.replace(tree.body, into=None))
+    first = first_operand(tree)
+    if not isinstance(first, ast.Select) or first.into is None:
+        return tree
+    into = first.into
+    query = msgspec.structs.replace(tree, body=_without_into(tree.body))
     return ast.CreateTableAs(into.name, query, persistence=into.persistence, pos=tree.pos, end=tree.end)
+
+
+def _without_into(body: ast.QueryBody) -> ast.QueryBody:
+    """Remove the INTO clause from the first SELECT of a query."""
+    if isinstance(body, ast.Query):
+        return msgspec.structs.replace(body, body=_without_into(body.body))
+    if isinstance(body, ast.SetOperation):
+        return msgspec.structs.replace(body, operands=(_without_into(body.operands[0]), *body.operands[1:]))
+    return msgspec.structs.replace(body, into=None)
 
 
 def check_depth(tree: ast.Node) -> None:

@@ -7,10 +7,12 @@ root.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 import msgspec
 
+from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.primitives.kinds import Kind
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import TableDesc
@@ -111,6 +113,11 @@ class PartitionLevel(msgspec.Struct, frozen=True, eq=False):
     """The bounds at the snapshot, if a partition has moved."""
 
 
+ROWS_MAX: Final = 2**63 - 1
+AT_FETCH: Final = "AT FETCH"
+"""The wait policy of a scan whose cursor waits for each row's lock when it fetches the row."""
+
+
 class Scan(Logical, frozen=True, eq=False):
     """Rows of a table: `columns[i]` is the table's i-th live column. `filters` are over its columns only."""
 
@@ -122,7 +129,10 @@ class Scan(Logical, frozen=True, eq=False):
     lock: Lock = Lock.NONE
     """The lock to take on each row that the scan returns, as for FOR UPDATE, in addition to any ordinary read locks."""
     wait_policy: str = ""
-    """BLOCK, NOWAIT or SKIP LOCKED if a locking clause names the table. With SKIP LOCKED the scan locks nothing."""
+    """BLOCK, NOWAIT, SKIP LOCKED or `AT_FETCH` if a locking clause names the table.
+
+    With SKIP LOCKED the scan locks nothing. With NOWAIT or `AT_FETCH`, it does so only at SERIALIZABLE.
+    """
     expressions: tuple[tuple[Col, Expr], ...] = ()
     """The hidden columns that store index expressions or partial-index predicates, each with its expression."""
     child_scans: tuple[Scan, ...] | None = None
@@ -237,10 +247,12 @@ class Window(_Unary, frozen=True, eq=False):
     """Computes window functions that share one PARTITION BY and ORDER BY, and appends them to the input's columns."""
 
     calls: tuple[WindowCall, ...]
+    last_rank: Expr | None = None
+    """If this is set, there are no partitions, and the rows of a higher rank are not needed, as for WITH TIES."""
 
     def with_inputs(self, inputs: tuple[Logical, ...]) -> Logical:
         made = self.columns[len(self.input.columns) :]
-        return Window((*inputs[0].columns, *made), inputs[0], self.calls)
+        return Window((*inputs[0].columns, *made), inputs[0], self.calls, self.last_rank)
 
 
 class SortItem(msgspec.Struct, frozen=True):
@@ -262,6 +274,28 @@ class Limit(_Passing, frozen=True, eq=False):
 
     limit: Expr | None
     offset: Expr | None
+    expected_bounds: tuple[Expr, Expr] | None = None
+    """The limit and the offset from which to estimate the number of rows, if `limit` is unknown until it runs."""
+
+
+def check_bound(value: int | None, name: str) -> int | None:
+    """Return the value of a LIMIT or OFFSET; raise an error if it is negative."""
+    if value is not None and value < 0:
+        code = (
+            SqlState.INVALID_ROW_COUNT_IN_LIMIT_CLAUSE
+            if name == "LIMIT"
+            else SqlState.INVALID_ROW_COUNT_IN_RESULT_OFFSET_CLAUSE
+        )
+        raise sql_error(code, f"{name} must not be negative")
+    return value
+
+
+def last_row_number(limit: int | None, offset: int | None, margin: int = 0) -> int:
+    """Return the number of the last row that LIMIT and OFFSET need, plus `margin`, or 0 if they need none."""
+    skipped = check_bound(offset, "OFFSET") or 0
+    if check_bound(limit, "LIMIT") == 0:
+        return 0
+    return ROWS_MAX if limit is None else min(limit + skipped + margin, ROWS_MAX)
 
 
 class Distinct(_Passing, frozen=True, eq=False):
@@ -434,6 +468,7 @@ def exprs_of(node: Logical) -> Iterator[Expr]:
             yield from (*node.keys, *node.aggregates)
         case Window():
             yield from node.calls
+            yield from () if node.last_rank is None else (node.last_rank,)
             yield from (
                 e for call in node.calls for e in (call.frame.first, call.frame.last) if e is not None
             )

@@ -18,6 +18,7 @@ from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.virtual import SessionInfo, VirtualTable
 from txndb.sql.parse import ast
 from txndb.sql.parse.lists import RowList
+from txndb.sql.plan.cursor_locks import CursorLocks
 from txndb.sql.plan.expr import Aggregate, Col, Expr, WindowCall
 from txndb.sql.plan.logical import (
     ApplyKind,
@@ -422,6 +423,8 @@ class LimitRows(_Unary, frozen=True, eq=False, kw_only=True):
 
     limit: Expr | None
     offset: Expr | None
+    ties: tuple[Expr, ...] = ()
+    """If there are such keys, the further rows that agree on them with the last row are output too."""
 
 
 class DistinctRows(_Unary, frozen=True, eq=False, kw_only=True):
@@ -726,6 +729,10 @@ class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     """The result columns, or None if no rows are returned."""
     row_sources: tuple[RowSource, ...] = ()
     """For a cursor, the tables whose keys follow the output columns in each row."""
+    cursor_locks: CursorLocks | None = None
+    """For a cursor with a locking clause, the rows that it locks."""
+    recheck: Plan | None = None
+    """If a cursor locks its rows at FETCH, its query for given rows of the locked tables."""
     choices: Replanner | None = None
     """Plans the statement again. It is None unless other parameter values or statistics might change the plan."""
     param_types: tuple[SqlType, ...] = ()

@@ -51,6 +51,7 @@ from txndb.sql.session.planning.planner import may_run
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries.cursors import Cursor
 from txndb.sql.session.running.execution import Execution
+from txndb.sql.session.running.locking_query import LockingQuery
 from txndb.sql.session.session import Session
 from txndb.sql.session.statement_kinds import TRANSACTION_CONTROL
 from txndb.sql.session.transactions import UNNAMED
@@ -228,15 +229,8 @@ class CallStack:
 
     def run(self, found: Executable, values: Sequence[Datum], wanted: int = 0) -> tuple[int, Sequence[Row]]:
         """Run a planned statement. A query may stop after the first `wanted` rows."""
-        self.step(STEPS_OF_SQL)
-        block = self.block
-        snapshot = self.snapshot
-        catalog = block.catalog_use.bound() or wait(block.catalog_use.current_catalog())
-        x = self.context.exec_context(block, catalog if snapshot is None else snapshot.adapt(catalog), ())
-        if snapshot is not None:
-            x.view = snapshot.view
-        execution = Execution(self.session.transactions, block, found, x, values)
-        if snapshot is None and found.by_key is not None and not found.has_variants:
+        execution = self._execution(found, values)
+        if self.snapshot is None and found.by_key is not None and not found.has_variants:
             count, rows = wait(execution.run_to_end())
             return (
                 (min(count, wanted), rows[:wanted])
@@ -244,6 +238,22 @@ class CallStack:
                 else (count, rows)
             )
         return wait(execution.run(partial(found.first, count=wanted) if wanted else found.run))
+
+    def open_locking(self, found: Executable, values: Sequence[Datum]) -> LockingQuery:
+        """Start the query of a cursor with a locking clause. Its rows are chosen now, and locked as they are read."""
+        query = LockingQuery(self._execution(found, values))
+        wait(query.materialize())
+        return query
+
+    def _execution(self, found: Executable, values: Sequence[Datum]) -> Execution:
+        self.step(STEPS_OF_SQL)
+        block = self.block
+        snapshot = self.snapshot
+        catalog = block.catalog_use.bound() or wait(block.catalog_use.current_catalog())
+        x = self.context.exec_context(block, catalog if snapshot is None else snapshot.adapt(catalog), ())
+        if snapshot is not None:
+            x.view = snapshot.view
+        return Execution(self.session.transactions, block, found, x, values)
 
     def utility(self, source: Source, values: Sequence[Datum]) -> Result:
         """Run a utility statement."""
@@ -368,12 +378,11 @@ class CallStack:
                 self.context.identity.redact_error(error)
                 mark = wait(transactions.rollback_to(block, UNNAMED))
                 self.share_catalog()
-                if (
-                    not block.locks_reads
-                    and block.txn is not None
-                    and not self.session.queries.any_unfinished
-                ):
-                    wait(block.txn.downgrade_locks(mark.locks))
+                if block.txn is not None:
+                    if block.txn.has_abandoned_requests:
+                        wait(block.txn.release_abandoned_locks())
+                    if not block.locks_reads and not self.session.queries.any_unfinished:
+                        wait(block.txn.downgrade_locks(mark.locks))
                 return error
 
     def next_transaction(self, *, commit: bool, chain: bool, isolation: str | None) -> None:
@@ -382,6 +391,8 @@ class CallStack:
         """
         transactions = self.session.transactions
         queries = self.session.queries
+        for cursor in self.looped:
+            wait(cursor.read_to_end())
         going_on = {name: cursor for name, cursor in queries.cursors.items() if cursor in self.looped}
         wait(self.block.catalog_use.confirm_lease())
         wait(transactions.commit_implicit() if commit else transactions.drop_implicit())

@@ -1,7 +1,7 @@
 """Runs the cursor statements of PL/pgSQL: OPEN, FETCH, MOVE and CLOSE.
 
 A cursor variable holds a name, under which the session keeps the cursor. A function can therefore return a cursor to
-its client. All rows are read at OPEN.
+its client. All rows are read at OPEN. A locking clause locks each when it is fetched.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from txndb.sql.executor.spill.stores import RowStore
 from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.plan.physical import OutputColumn
-from txndb.sql.routines.frame import Activation
+from txndb.sql.routines.frame import Activation, Reader, StatementOutcome
 from txndb.sql.session.api import column_infos
 from txndb.sql.session.queries import cursors
 from txndb.sql.session.queries.cursors import Cursor
@@ -39,21 +39,26 @@ def open_cursor(frame: Activation, step: pl.Open) -> None:
     for slot, value in step.arguments:
         frame.assign(pl.Place(slot), *frame.evaluate(value))
     view = call_stack.view or call_stack.block.statement_view()  # The query's own snapshot is no older.
-    outcome = frame.query(step.query, for_cursor=True)
-    rows, made = outcome.result_set()
+    outcome = frame.query(step.query, reader=Reader.CURSOR)
+    cursor = cursor_over(frame, outcome, scroll=step.scroll)
     if name is None:
         call_stack.cursors_named += 1
         name = frame.values[step.slot] = f"<unnamed portal {call_stack.cursors_named}>"
-    columns = column_infos(tuple(map(OutputColumn, made.names, made.types))) or ()
-    new_account = call_stack.context.result_account
-    store = rows if isinstance(rows, RowStore) else RowStore(new_account())
-    if store is not rows:
-        store.extend(list(rows))
-    cursor = Cursor(call_stack.block, None, columns, new_account, store, scroll=step.scroll)
     call_stack.session.queries.follow_rows(cursor, outcome.row_sources, view)
     cursor.settle(getsizeof(name))
     opened[name] = cursor
     frame.open_cursor_slots |= {step.slot}
+
+
+def cursor_over(frame: Activation, outcome: StatementOutcome, *, scroll: bool) -> Cursor:
+    """Return a cursor without a name over the rows of a statement."""
+    rows, made = outcome.result_set()
+    columns = column_infos(tuple(map(OutputColumn, made.names, made.types))) or ()
+    new_account = frame.call_stack.context.result_account
+    store = rows if isinstance(rows, RowStore) else RowStore(new_account())
+    if store is not rows:
+        store.extend(list(rows))
+    return Cursor(frame.call_stack.block, outcome.locking_query, columns, new_account, store, scroll=scroll)
 
 
 def _name(frame: Activation, slot: int) -> str | None:

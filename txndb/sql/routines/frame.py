@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Sequence
 from itertools import islice
 from typing import NamedTuple, cast
@@ -31,11 +32,26 @@ from txndb.sql.plan.row_sources import RowSource
 from txndb.sql.routines.call_stack import CallStack
 from txndb.sql.routines.compiled import CompiledRoutine, PlannedStatement
 from txndb.sql.session.planning.source import Source
+from txndb.sql.session.queries.streams import LockingStream
 from txndb.sql.session.statement_kinds import PLANNED
 from txndb.sql.types import format_text
 from txndb.sql.types.core import RECORD, UNKNOWN, VOID, SqlType, type_by_oid
 from txndb.sql.types.nested.records import Record, class_of, field_types, type_of_record
 from txndb.sql.types.representations import ValueKind
+
+
+class Reader(enum.Enum):
+    """The kinds of statement that take the rows of a query."""
+
+    STATEMENT = enum.auto()
+    CURSOR = enum.auto()
+    LOOP = enum.auto()
+
+    def needs_cursor(self, node: ast.Statement) -> bool:
+        """Return whether a query is planned as a cursor's. A loop needs that only to lock its rows one by one."""
+        return self is Reader.CURSOR or (
+            self is Reader.LOOP and isinstance(node, ast.Query) and bool(node.locking)
+        )
 
 
 class StatementOutcome(NamedTuple):
@@ -45,6 +61,8 @@ class StatementOutcome(NamedTuple):
     rows: Sequence[Row]
     made: type[Record] | None
     row_sources: tuple[RowSource, ...] = ()
+    locking_query: LockingStream | None = None
+    """For a cursor with a locking clause, this has the rows instead of `rows`."""
 
     def result_set(self) -> tuple[Sequence[Row], type[Record]]:
         if self.made is None:
@@ -138,13 +156,13 @@ class Activation:
     # --- statements
 
     def query(
-        self, sql: pl.Sql | pl.Dynamic, wanted: int = 0, *, for_cursor: bool = False
+        self, sql: pl.Sql | pl.Dynamic, wanted: int = 0, *, reader: Reader = Reader.STATEMENT
     ) -> StatementOutcome:
         """Run a statement. A query may stop after the first `wanted` rows."""
         if isinstance(sql, pl.Dynamic):
-            return self._dynamic(sql, for_cursor=for_cursor)
+            return self._dynamic(sql, reader)
         if isinstance(sql.node, PLANNED):
-            return self._run(self.planned(sql, for_cursor=for_cursor), self.values, wanted)
+            return self._run(self.planned(sql, for_cursor=reader.needs_cursor(sql.node)), self.values, wanted)
         return self._utility(self._source(sql), self.values)
 
     def rows(self, sql: pl.Sql | pl.Dynamic) -> tuple[Sequence[Row], type[Record]]:
@@ -165,6 +183,9 @@ class Activation:
             return StatementOutcome(1, [planned.evaluate((), values, self.env)], planned.made)
         if found.locks:
             self._must_be_volatile(found.kind if found.kind != StatementKind.SELECT else "SELECT FOR UPDATE")
+        if found.plan.cursor_locks:
+            query = self.call_stack.open_locking(found, values)
+            return StatementOutcome(0, [], planned.made, found.plan.row_sources, query)
         return StatementOutcome(
             *self.call_stack.run(found, values, wanted), planned.made, found.plan.row_sources
         )
@@ -204,7 +225,7 @@ class Activation:
                 domain = self.call_stack.cached(None, lambda st: find_domain(st, name))
         return value, type_.with_collation(domain.collation if isinstance(domain, TypeDesc) else None)
 
-    def _dynamic(self, sql: pl.Dynamic, *, for_cursor: bool) -> StatementOutcome:
+    def _dynamic(self, sql: pl.Dynamic, reader: Reader) -> StatementOutcome:
         """Run EXECUTE. Of the function's variables, it sees only the transition tables."""
         text = self.text(sql.text)
         if text is None:
@@ -220,14 +241,15 @@ class Activation:
         answer = StatementOutcome(0, [], None)
         for node in self.call_stack.context.services.parsed(text):
             kind = "dynamic"
-            if self.program.body.given.is_uncorrected and isinstance(node, PLANNED):
-                kind = "uncorrected dynamic"
-                node = as_written_before(node)
+            if (uncorrected := self.program.body.given.uncorrected) and isinstance(node, PLANNED):
+                kind = f"dynamic with uncorrected {uncorrected[0].__name__}"
+                node = as_written_before(node, uncorrected)
+            for_cursor = reader.needs_cursor(node)
             source = Source(
                 text[node.pos - 1 : node.end],
                 node,
                 param_types=types,
-                kinds=(kind, for_cursor, *types),
+                kinds=(kind, *types),
                 for_cursor=for_cursor,
             )
             if (
@@ -349,7 +371,7 @@ def run_sql_function(frame: Activation, statements: list[pl.Sql]) -> Datum:
         frame.query(sql)
     if result == VOID:
         return [] if function.returns_set else None
-    _, rows, made, _ = (
+    _, rows, made, *_ = (
         frame.query(statements[-1], 0 if function.returns_set else 1)
         if statements
         else StatementOutcome(0, [], None)

@@ -253,7 +253,7 @@ class Interpreter:
         if isinstance(node, Do) and self._may_commit():
             cast(_Procedures, frame.env.routines).do(node, may_commit=True)
             return None
-        self._row_count, rows, made, _ = frame.query(query, 1 + step.strict if step.into else 0)
+        self._row_count, rows, made, *_ = frame.query(query, 1 + step.strict if step.into else 0)
         if isinstance(node, PLANNED):
             frame.set_found(self._row_count > 0)
         if not step.into:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
@@ -10,12 +12,17 @@ from txndb.sql.bridge import wait
 from txndb.sql.executor.codegen import Row
 from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
-from txndb.sql.routines.cursors import cursor_of, open_cursor, row_class
-from txndb.sql.routines.frame import Activation
+from txndb.sql.routines.cursors import cursor_of, cursor_over, open_cursor, row_class
+from txndb.sql.routines.frame import Activation, Reader
+from txndb.sql.session.queries.cursors import Cursor
+from txndb.sql.session.queries.streams import LockingStream
 from txndb.sql.types.core import INT4, element_of
 from txndb.sql.types.nested.arraytext import shape
 from txndb.sql.types.nested.records import Record
 from txndb.sql.types.representations import ValueKind
+
+FIRST_PREFETCH_ROWS: Final = 10
+PREFETCH_ROWS: Final = 50
 
 
 def rounds_of(frame: Activation, step: pl.For) -> Generator[None, None, None]:
@@ -27,7 +34,10 @@ def rounds_of(frame: Activation, step: pl.For) -> Generator[None, None, None]:
             return _elements(frame, step.places, step.over)
         case pl.Open():
             return _fetched(frame, step.places, step.over)
-    return _rows(frame, step.places, *frame.rows(step.over))
+    outcome = frame.query(step.over, reader=Reader.LOOP)
+    if outcome.locking_query is not None:
+        return _locked_rows(frame, step.places, cursor_over(frame, outcome, scroll=False))
+    return _rows(frame, step.places, *outcome.result_set())
 
 
 def _number(frame: Activation, sql: pl.Sql, what: str) -> int:
@@ -58,17 +68,41 @@ def _rows(
         yield
 
 
+def _locked_rows(
+    frame: Activation, places: Sequence[pl.Place], cursor: Cursor
+) -> Generator[None, None, None]:
+    """Loop over a query with a locking clause. Like PostgreSQL, this fetches some rows ahead unless it may commit."""
+    made = row_class(cursor)
+    count = 1 if frame.may_commit else FIRST_PREFETCH_ROWS
+    with _looping_over(frame, cursor):
+        while rows := wait(cursor.fetch(ast.FetchCursor("", "FORWARD", count))):
+            yield from _rows(frame, places, rows, made)
+            count = 1 if frame.may_commit else PREFETCH_ROWS
+    if not cursor.read_count:
+        frame.assign_row(places, None, made)
+
+
+@contextmanager
+def _looping_over(frame: Activation, cursor: Cursor) -> Iterator[None]:
+    frame.call_stack.looped.append(cursor)
+    try:
+        yield
+    finally:
+        frame.call_stack.looped.remove(cursor)
+        if isinstance(cursor.stream, LockingStream):
+            cursor.stream.stop_watching()
+
+
 def _fetched(frame: Activation, places: Sequence[pl.Place], over: pl.Open) -> Generator[None, None, None]:
     earlier_name = frame.values[over.slot]
     open_cursor(frame, over)
     cursor = cursor_of(frame, over.slot)
-    frame.call_stack.looped.append(cursor)
     try:
-        while rows := wait(cursor.fetch(ast.FetchCursor(""))):
-            frame.assign_row(places, rows[0], row_class(cursor))
-            yield
+        with _looping_over(frame, cursor):
+            while rows := wait(cursor.fetch(ast.FetchCursor(""))):
+                frame.assign_row(places, rows[0], row_class(cursor))
+                yield
     finally:
-        frame.call_stack.looped.remove(cursor)
         frame.call_stack.session.queries.cursors.pop(frame.values[over.slot], None)
         frame.values[over.slot] = earlier_name
         frame.open_cursor_slots -= {over.slot}

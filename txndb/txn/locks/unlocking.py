@@ -58,11 +58,9 @@ async def downgrade_since(
             await _send_downgrades(
                 sender, attempt, _spans_by_token(shared, footprint.shared), span_mode=SHARED
             )
-    if footprint.abandoned:
-        await _release_abandoned(sender, attempt)
 
 
-async def _release_abandoned(sender: Sender, attempt: Attempt) -> None:
+async def release_abandoned(sender: Sender, attempt: Attempt) -> None:
     """Release whatever the attempt's abandoned requests have got (rule K14).
 
     The gateway does not know which locks those are. So it releases all locks in their spans that it has not recorded.

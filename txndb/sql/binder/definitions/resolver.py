@@ -109,6 +109,9 @@ class Resolver:
         """The id of the extension whose function or operator an expression uses."""
         self.corrected: set[int] = set()
         """The expressions that have their corrected meaning (`scalar.compat`)."""
+        self.subquery_names: dict[int, str] = {}
+        self.row_keys: set[int] = set()
+        """The row constructors that are one key of a grouping set."""
         self.joins: dict[int, list[Node]] = {}
         """The conditions that USING or NATURAL stands for."""
         self.ranges: dict[int, list[Value]] = {}
@@ -207,6 +210,8 @@ class Resolver:
             return node("call", node("function", self.calls[syntax.pos][0]), list_node([row]))
         found = self.values.get(syntax.pos) or self.relations.get(syntax.pos) or self.types.get(syntax.pos)
         stored = found or self._expression(syntax) or self._clause(syntax) or self._mirrored(syntax)
+        if syntax.pos in self.row_keys:
+            stored = node("row key", stored)
         if syntax.pos in self.corrected:
             stored = node("corrected", stored)
         return node("member", self.members[syntax.pos], stored) if syntax.pos in self.members else stored
@@ -235,7 +240,8 @@ class Resolver:
                 message = "a stored definition cannot expand a record that has two fields of the same name"
                 raise FeatureNotSupportedError(message, position=value.pos)
         else:
-            named = [((syntax.alias or output_name(value)) if is_target else "", self._store(value))]
+            alias = (syntax.alias or output_name(value, self.subquery_names)) if is_target else ""
+            named = [(alias, self._store(value))]
         return [node("target", stored, name) if is_target else stored for name, stored in named]
 
     def field(self, base: Value, type_: SqlType, name: str) -> Node:
@@ -323,7 +329,8 @@ class Resolver:
                 return self._dml(syntax)
             case ast.Assignment():
                 columns = list_node(list(map(self._assigned, syntax.columns)))
-                return self._mirrored(syntax, columns=columns, target=self._part(syntax.target))
+                parts = list_node(list(map(self._part, syntax.parts)))
+                return self._mirrored(syntax, columns=columns, target=self._part(syntax.target), parts=parts)
         return None
 
     def _assigned(self, name: str) -> Node:

@@ -160,6 +160,9 @@ class Restorer:
             fields["is_uncorrected"] = True
         return syntax(**fields)
 
+    def _row_key(self, row: Value) -> Any:
+        return replace(self._load(row), has_key_word=True)
+
     def _corrected(self, expression: Value) -> Any:
         return replace(self._load(expression), is_uncorrected=False)
 

@@ -70,7 +70,7 @@ _KINDS: Final[dict[str, tuple[type[ast.Node], str]]] = {
     "values": (ast.Values, "rows"),
     "set operation": (ast.SetOperation, "op all operands"),
     "query": (ast.Query, "body with_ order_by limit offset with_ties locking"),
-    "assignment": (ast.Assignment, "columns value multiple target"),
+    "assignment": (ast.Assignment, "columns value multiple target parts"),
     "index element": (ast.IndexElement, "expr descending nulls opclass"),
     "on conflict": (ast.OnConflict, "action elements target_where constraint assignments where"),
     "insert": (

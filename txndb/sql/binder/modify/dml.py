@@ -505,21 +505,24 @@ class DmlBinder:
         made: dict[int, Expr] = {}
         partly: set[int] = set()
         for node in nodes:
-            _refuse_default(node.target, node.value)
+            if node.parts:
+                self.st.check_storable("a part of a column in SET (…)", Since.ROW_KEYS_AND_PARTS)
+            for part, item in zip(node.targets, _assigned_items(node), strict=False):
+                _refuse_default(part, item)
             values = list(self._assigned(node, exprs))
             if len(values) != len(node.columns):
                 message = "number of columns does not match number of values"
                 raise sql_error(SqlState.SYNTAX_ERROR, message, position=node.value.pos)
-            for name, (value, place) in zip(node.columns, values, strict=True):
+            for name, part, (value, place) in zip(node.columns, node.targets, values, strict=True):
                 column = self.target.column(name, node.pos)
                 if (
                     value is not None
-                    and node.target is not None
+                    and part is not None
                     and (column.position not in made or column.position in partly)
                 ):
                     partly.add(column.position)
                     old = made.get(column.position, own.lookup((name,))[0].read())
-                    made[column.position] = self._part(column, node.target, value, place, exprs, old)
+                    made[column.position] = self._part(column, part, value, place, exprs, old)
                     continue
                 if column.position in made:
                     raise sql_error(SqlState.SYNTAX_ERROR, f'multiple assignments to same column "{name}"')
@@ -543,7 +546,7 @@ class DmlBinder:
         """Yield the value of each assigned column, or None for DEFAULT, with its position in the SQL text."""
         given = node.value
         if not (node.multiple and isinstance(given, ast.ScalarSubquery)):
-            for item in given.items if node.multiple and isinstance(given, ast.RowExpr) else (given,):
+            for item in _assigned_items(node):
                 if node.multiple and (columns := exprs.expand_star(item)) is not None:
                     yield from ((value, start_of(item)) for _, value in columns)
                 else:
@@ -674,6 +677,10 @@ def _takes_value(column: ColumnDesc, overriding: str | None) -> bool:
         return not (overriding == "USER" and column.identity)
     message = f'cannot insert a non-DEFAULT value into column "{column.name}"'
     raise sql_error(SqlState.GENERATED_ALWAYS, message, detail=detail.format(column.name), hint=hint)
+
+
+def _assigned_items(node: ast.Assignment) -> tuple[ast.Expr, ...]:
+    return node.value.items if node.multiple and isinstance(node.value, ast.RowExpr) else (node.value,)
 
 
 def _refuse_default(part: ast.Expr | None, value: ast.Expr) -> None:

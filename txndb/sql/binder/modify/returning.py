@@ -69,7 +69,8 @@ def bind_returning(
     for item in node.returning:
         columns = exprs.expand_star(item.expr)
         if columns is None:
-            columns = [(item.alias or output_name(item.expr), exprs.bind_known(item.expr))]
+            value = exprs.bind_known(item.expr)
+            columns = [(item.alias or output_name(item.expr, exprs.st.subquery_names), value)]
         names += [name for name, _ in columns]
         values += [value for _, value in columns]
     return Returning(all_inlined(st, exprs.applies, values), tuple(names), layout or None)

@@ -25,7 +25,7 @@ from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, INT4, OID, RECORD, REFCURSOR, TEXT
 
 
-def _key_of(
+def key_columns(
     st: BindContext, table: TableDesc, cols: Sequence[Col]
 ) -> tuple[StoredKeys, int, tuple[Expr, ...]]:
     """Return the first two fields of a scan's `RowSource`, and the expressions of its columns."""
@@ -56,7 +56,7 @@ def hidden_keys(st: BindContext, query: ast.Query, scope: Scope, width: int) -> 
             not clause.of or alias in [name.name for name in clause.of] for clause in query.locking
         )
         if is_locked or len(scope.tables) == 1:
-            keys, unique_in_id, columns = _key_of(st, scan.table, scan.columns)
+            keys, unique_in_id, columns = key_columns(st, scan.table, scan.columns)
             start = width + len(hidden)
             st.row_sources += (
                 RowSource(
@@ -86,7 +86,7 @@ def current_row_conditions(
     if st.resolver is not None:
         raise FeatureNotSupportedError("WHERE CURRENT OF is not supported in BEGIN ATOMIC", position=node.pos)
     st.needs_own_transaction = True
-    keys, unique_in_id, columns = _key_of(st, table, cols)
+    keys, _, _ = key_columns(st, table, cols)
 
     def cursor_key(env: EvalContext, cursor: str | None, _table_id: int) -> RowKey:
         if cursor is None:
@@ -96,6 +96,12 @@ def current_row_conditions(
 
     args = _cursor_name(st, node), Const(OID, table.id)
     key = Call(RECORD, "current_of", args, cursor_key, strict=False, volatility="s", needs="session")
+    return has_key(st, table, cols, key)
+
+
+def has_key(st: BindContext, table: TableDesc, cols: Sequence[Col], key: Expr) -> tuple[Expr, ...]:
+    """Return the conditions that a scan's row has the `RowKey` to which `key` evaluates."""
+    keys, unique_in_id, columns = key_columns(st, table, cols)
     if not unique_in_id:
         return (Call(BOOL, "is_same_row", (*columns, key), _IsSameRow(keys), volatility="s"),)
     return tuple(make_operator(st, "=", *pair) for pair in _with_values(columns, key, unique_in_id))

@@ -20,6 +20,7 @@ from txndb.sql.binder.scope import BindContext, ScopeColumn
 from txndb.sql.catalog.definitions import PRIMARY_KEY, Reference
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.plan.expr import (
+    OUTER_PARAM,
     Aggregate,
     Case,
     Col,
@@ -97,8 +98,11 @@ def group(
             return aggregate_cols[aggregate_places[node]]
         if isinstance(node, Grouping):
             return grouping_cols[groupings.index(node)] if grouping_cols else Const(node.type, 0)
-        if isinstance(node, Const | Param) and not (sets and any(node is key for key in keys)):
-            return node
+        if isinstance(node, Const | Param):
+            is_outer_column = isinstance(node, Param) and node.index >= OUTER_PARAM
+            # As in PostgreSQL, a constant key is NULL in the other sets only where it stands alone.
+            if not (sets and (is_outer_column or any(node is whole for whole in exprs))):
+                return node
         at = key_places.get(node)
         return key_cols[at] if at is not None else None
 

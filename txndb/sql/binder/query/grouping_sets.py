@@ -9,18 +9,21 @@ place of the keys that a set does not have.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
+from functools import partial
 from itertools import chain, combinations, product
 from math import prod
 from typing import Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Aggregate, Col, Const, Expr, Grouping
+from txndb.sql.plan.expr import Aggregate, Col, Const, Expr, Grouping, MakeArray, columns_of
 from txndb.sql.plan.logical import Aggregation, Logical, Project, Shared, is_volatile_plan, set_operation
 from txndb.sql.types.core import INT4
+from txndb.sql.types.representations import ValueKind
 
 SETS_MAX: Final = 4096
 CUBE_MAX: Final = 12
@@ -28,32 +31,69 @@ CUBE_MAX: Final = 12
 Keys = tuple[ast.Expr, ...]
 
 
-def grouping_sets(items: Sequence[ast.Expr], *, distinct: bool) -> list[Keys] | None:
+def grouping_sets(st: BindContext, items: Sequence[ast.Expr]) -> list[Keys] | None:
     """Return the keys of each grouping set, or None for a plain GROUP BY."""
     if not any(isinstance(item, ast.GroupingSet) for item in items):
         return None
-    choices = [_ways(item) for item in items]
+    choices = [_ways(st, item) for item in items]
     if prod(map(len, choices)) > SETS_MAX:
         raise sql_error(SqlState.TOO_MANY_COLUMNS, f"too many grouping sets present (maximum {SETS_MAX})")
-    sets = [tuple(dict.fromkeys(chain.from_iterable(way))) for way in product(*choices)]
-    if distinct:
-        sets = list({frozenset(keys): keys for keys in reversed(sets)}.values())[::-1]
-    return sets
+    return [tuple(dict.fromkeys(chain.from_iterable(way))) for way in product(*choices)]
 
 
-def keys_of(*items: ast.Expr) -> Keys:
+def without_repeated_sets(sets: list[list[int]]) -> list[list[int]]:
+    """Keep the first of the sets that have the same keys, for GROUP BY DISTINCT."""
+    return list({frozenset(places): places for places in reversed(sets)}.values())[::-1]
+
+
+def with_fields_of_rows(keys: list[Expr], sets: list[list[int]]) -> tuple[list[Expr], list[list[int]]]:
+    """Let a query read the fields of a key `ROW(a, b)` too, unless they are keys of their own."""
+    given_count = len(keys)
+    keys = list(keys)
+    for place, key in enumerate(keys[:given_count]):
+        for field in _fields_of(key):
+            if field not in keys:
+                keys.append(field)
+            if (added := keys.index(field)) >= given_count:
+                sets = [[*held, added] if place in held and added not in held else held for held in sets]
+    return keys, sets
+
+
+def _fields_of(key: Expr) -> Iterator[Expr]:
+    """Yield the fields of a row constructor that read columns, at any depth."""
+    if isinstance(key, MakeArray) and key.type.kind == ValueKind.RECORD:
+        for field in filter(columns_of, key.items):
+            yield field
+            yield from _fields_of(field)
+
+
+def keys_of(*items: ast.Expr, is_one_key: Callable[[ast.RowExpr], bool] = lambda row: False) -> Keys:
     """Flatten parenthesized lists of keys, at any depth."""
-    return tuple(
-        key for item in items for key in (keys_of(*item.items) if isinstance(item, ast.RowExpr) else (item,))
-    )
+    keys: list[ast.Expr] = []
+    for item in items:
+        if isinstance(item, ast.RowExpr) and not is_one_key(item):
+            keys += keys_of(*item.items, is_one_key=is_one_key)
+        else:
+            keys.append(item)
+    return tuple(keys)
 
 
-def _ways(item: ast.Expr) -> list[Keys]:
+def _is_one_key(st: BindContext, row: ast.RowExpr) -> bool:
+    """Return whether a row in a grouping set is a single key, and record that if it is to be stored."""
+    if row.has_key_word and (resolver := st.resolving(row)):
+        if st.cluster_version < Since.ROW_KEYS_AND_PARTS:
+            return False
+        resolver.row_keys.add(row.pos)
+    return row.has_key_word
+
+
+def _ways(st: BindContext, item: ast.Expr) -> list[Keys]:
+    is_one_key = partial(_is_one_key, st)
     if not isinstance(item, ast.GroupingSet):
-        return [keys_of(item)]
+        return [keys_of(item, is_one_key=is_one_key)]
     if item.kind == "SETS":
-        return [way for inner in item.items for way in _ways(inner)]
-    parts = [keys_of(i) for i in item.items]
+        return [way for inner in item.items for way in _ways(st, inner)]
+    parts = [keys_of(inner, is_one_key=is_one_key) for inner in item.items]
     if item.kind == "ROLLUP":
         return [tuple(chain.from_iterable(parts[:count])) for count in range(len(parts), -1, -1)]
     if len(parts) > CUBE_MAX:
@@ -109,7 +149,11 @@ def _bits(grouping: Grouping, keys: Sequence[Expr], held: Sequence[int]) -> int:
     return bits
 
 
-def all_keys(items: Sequence[ast.Expr]) -> Iterator[ast.Expr]:
-    """Yield every key of a GROUP BY clause, as often as it is written."""
+def all_keys(items: Sequence[ast.Expr], rows: Container[ast.Expr] = ()) -> Iterator[ast.Expr]:
+    """Yield every key of a GROUP BY clause, as often as it is written. `rows` has the rows that are single keys."""
     for item in items:
-        yield from all_keys(item.items) if isinstance(item, ast.RowExpr | ast.GroupingSet) else (item,)
+        is_one_key = isinstance(item, ast.RowExpr) and item.has_key_word and item in rows
+        if isinstance(item, ast.GroupingSet | ast.RowExpr) and not is_one_key:
+            yield from all_keys(item.items, rows)
+        else:
+            yield item

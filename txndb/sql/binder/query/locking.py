@@ -77,9 +77,14 @@ def bind_locking(
                 max(policy, clause.wait, key=_WAIT_POLICIES.index),
             )
     queries.st.wait_policies.update(policy for _, policy in wanted.values())
+    queries.st.locking_query_count += 1
+    queries.st.lock_strengths = {
+        **queries.st.lock_strengths,
+        **{id_: lock for id_, (lock, _) in wanted.items()},
+    }
     targets = tuple(_targets(plan, wanted)) or _waiting_targets(query, plan, wanted)
     if keys := [column for target in targets for column in target.key]:
-        plan = _with_keys(plan, keys)
+        plan = with_keys(plan, keys)
         if not set(keys) <= set(plan.columns):
             raise sql_error(
                 SqlState.FEATURE_NOT_SUPPORTED, "rows that are grouped or combined cannot be locked"
@@ -160,11 +165,11 @@ def _joined_scans(plan: Logical) -> Iterator[Scan]:
             yield from _joined_scans(plan.right)
 
 
-def _with_keys(plan: Logical, keys: list[Col]) -> Logical:
+def with_keys(plan: Logical, keys: list[Col]) -> Logical:
     """Add the row-identifying columns `keys` to each projection that would drop them, so that rows can be locked."""
     if isinstance(plan, Distinct):
         return plan
-    plan = plan.with_inputs(tuple(_with_keys(one, keys) for one in plan.inputs()))
+    plan = plan.with_inputs(tuple(with_keys(one, keys) for one in plan.inputs()))
     if not isinstance(plan, Project):
         return plan
     more = tuple(key for key in keys if key in plan.input.columns and key not in plan.columns)

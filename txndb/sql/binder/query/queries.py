@@ -18,8 +18,15 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.query.current_of import hidden_keys
 from txndb.sql.binder.query.from_clause import bind_from
 from txndb.sql.binder.query.grouping import compute_virtual_keys, group
-from txndb.sql.binder.query.grouping_sets import all_keys, grouping_sets, keys_of
+from txndb.sql.binder.query.grouping_sets import (
+    all_keys,
+    grouping_sets,
+    keys_of,
+    with_fields_of_rows,
+    without_repeated_sets,
+)
 from txndb.sql.binder.query.locking import bind_locking
+from txndb.sql.binder.query.locking_cursors import LockingCursor
 from txndb.sql.binder.scalar import functions as fns
 from txndb.sql.binder.scalar.coerce import coerce, common_type, unify
 from txndb.sql.binder.scalar.collations import collated, in_pattern_order, is_in_pattern_order, sorted_value
@@ -37,6 +44,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.column_names import output_name
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import (
+    Call,
     Col,
     Const,
     Expr,
@@ -63,6 +71,7 @@ from txndb.sql.plan.logical import (
     SortItem,
     ValuesRows,
     Window,
+    last_row_number,
     set_operation,
 )
 from txndb.sql.types.casts import Coercion
@@ -88,6 +97,8 @@ class QueryBinder:
 
     def __init__(self, statement: BindContext) -> None:
         self.st = statement
+        self.locking_cursor: LockingCursor | None = None
+        """This is set once the statement turns out to be the query of a cursor with a locking clause."""
 
     def exprs(self, scope: Scope, clause: str, *, aggregates: bool = False) -> ExprBinder:
         """Return an expression binder for `scope`."""
@@ -113,9 +124,7 @@ class QueryBinder:
         self.st.define(query.with_, scope, query)
         try:
             plan, names = self._bind_body(query, scope, keep_unknown=keep_unknown)
-            if query.with_ties:  # The limit was already applied, while the sort keys were still available.
-                query = msgspec.structs.replace(query, limit=None)
-            if query.limit is not None or query.offset is not None:
+            if not query.with_ties:  # Those are limited while the sort keys are still available.
                 plan = self._limit(query, plan, scope)
         finally:
             for _ in query.with_:
@@ -148,36 +157,58 @@ class QueryBinder:
             plan = self._sort_output(query, plan, names, scope)
         return plan, names
 
-    def with_ties(self, query: ast.Query, plan: Logical, items: Sequence[SortItem], scope: Scope) -> Logical:
-        """Plan FETCH FIRST … WITH TIES: the first rows in order, and the peers of the last of them."""
-        if query.locking and query.locking[0].wait == "SKIP LOCKED":
+    def with_ties(
+        self,
+        query: ast.Query,
+        plan: Logical,
+        items: Sequence[SortItem],
+        scope: Scope,
+        claims: tuple[LockTarget, ...] = (),
+    ) -> Logical:
+        """Plan FETCH FIRST … WITH TIES: the first rows in order, and the peers of the last of them.
+
+        Only those rows, and the ones that OFFSET skips, are locked for `claims`.
+        """
+        if any(clause.wait == "SKIP LOCKED" for clause in query.locking):
             raise sql_error(
                 SqlState.SYNTAX_ERROR, "SKIP LOCKED and WITH TIES options cannot be used together"
             )
-        order = tuple((item.expr, item.descending, item.nulls_first) for item in items)
-        rank = WindowCall(INT8, "rank", (), None, None, (), order, Frame())
-        column = self.st.new_col(INT8, "rank")
-        ranked = Window((*plan.columns, column), plan, (rank,))
         first = InitPlans()
-        last, offset = self._bounds(query, scope, first)
-        assert last is not None
-        if last == Const(INT8, None):
+        count, offset = self._bounds(query, scope, first, once=True)
+        assert count is not None
+        if isinstance(query.limit, ast.Literal) and query.limit.value is None:
             raise sql_error(
                 SqlState.INVALID_ROW_COUNT_IN_LIMIT_CLAUSE,
                 "row count cannot be null in FETCH FIRST ... WITH TIES clause",
             )
+        last = Call(INT8, "last_row", (count, offset or Const(INT8, None)), last_row_number, strict=False)
+        order = tuple((item.expr, item.descending, item.nulls_first) for item in items)
+        rank = WindowCall(INT8, "rank", (), None, None, (), order, Frame())
+        column = self.st.new_col(INT8, "rank")
+        ranked = Window((*plan.columns, column), plan, (rank,), last_rank=last)
+        limited: Logical = Filter(ranked.columns, ranked, (fns.make_operator(self.st, "<=", column, last),))
+        if claims:
+            limited = ClaimRows(limited.columns, limited, claims)
         if offset is not None:
-            last = fns.make_operator(self.st, "+", last, offset)
-        wanted = fns.make_operator(self.st, "<=", column, last)
-        return Project(plan.columns, first.around(Filter(ranked.columns, ranked, (wanted,))), plan.columns)
+            limited = Limit(limited.columns, limited, None, offset)
+        return _only_columns(first.around(limited), plan.columns)
 
     def _limit(self, query: ast.Query, plan: Logical, scope: Scope) -> Logical:
+        """Apply LIMIT and OFFSET. A cursor that locks its rows at FETCH applies them itself."""
         first = InitPlans()
-        limited = first.around(Limit(plan.columns, plan, *self._bounds(query, scope, first)))
-        return limited if isinstance(limited, Limit) else Project(plan.columns, limited, plan.columns)
+        limit, offset = self._bounds(query, scope, first)
+        bounds = [bound for bound in (limit, offset) if bound is not None]
+        cursor = self.locking_cursor if query is self.st.cursor_query else None
+        if cursor is not None and cursor.can_lock_at_fetch(bounds):
+            plan = cursor.lock_at_fetch(plan, limit, offset)
+        elif bounds:
+            plan = Limit(plan.columns, plan, limit, offset)
+        return _only_columns(first.around(plan), plan.columns)
 
-    def _bounds(self, query: ast.Query, scope: Scope, first: InitPlans) -> list[Expr | None]:
-        """Bind the expressions of LIMIT and OFFSET."""
+    def _bounds(
+        self, query: ast.Query, scope: Scope, first: InitPlans, *, once: bool = False
+    ) -> list[Expr | None]:
+        """Bind the expressions of LIMIT and OFFSET. With `once`, volatile ones are computed before they are used."""
         bounds: list[Expr | None] = []
         for node, clause in ((query.limit, "LIMIT"), (query.offset, "OFFSET")):
             if node is None:
@@ -190,7 +221,7 @@ class QueryBinder:
                 raise sql_error(
                     SqlState.INVALID_COLUMN_REFERENCE, message, position=exprs.positions.get(col.id, node.pos)
                 )
-            bounds.append(first.value(exprs, expr) if exprs.applies else expr)
+            bounds.append(first.value(exprs, expr) if exprs.applies or (once and is_volatile(expr)) else expr)
         return bounds
 
     def bind_values(self, body: ast.Values, scope: Scope) -> tuple[Logical, list[str]]:
@@ -334,6 +365,11 @@ class QueryBinder:
         return self.with_ties(query, plan, items, scope) if query.with_ties else plan
 
 
+def _only_columns(plan: Logical, columns: tuple[Col, ...]) -> Logical:
+    """Drop the columns that follow `columns`, such as those of init plans."""
+    return plan if len(plan.columns) == len(columns) else Project(columns, plan, columns)
+
+
 def _untyped_constants(plan: Logical) -> dict[int, Expr]:
     """Return the untyped constants of a target list by their column ids, also from below a sort or a limit."""
     found: dict[int, Expr] = {}
@@ -373,6 +409,10 @@ def output_column(
 
 def _output_index(node: ast.Expr, targets: list[_Target], clause: str) -> int | None:
     """Return the index of the select list item that a key such as `ORDER BY 2` or `ORDER BY alias` names, or None."""
+    if isinstance(node, ast.ColumnRef) and len(node.parts) == 1:
+        same = [at for at, target in enumerate(targets) if target.name == node.parts[0]]
+        if same and all(targets[at].expr == targets[same[0]].expr for at in same):
+            return same[0]  # A name is not ambiguous if all its items are equal.
     probes = [Col(t.expr.type, -1 - i) for i, t in enumerate(targets)]
     column = output_column(node, [t.name for t in targets], probes, clause)
     return None if column is None else -1 - column.id
@@ -425,7 +465,7 @@ class SelectBinder:
             for target in targets:
                 fns.must_compare(target.expr.type, start_of(target.node))
         items = self._sort_items(targets)
-        on = [self._distinct_key(node, targets) for node in select.distinct_on]
+        on = [self._distinct_key(node, targets, items) for node in select.distinct_on]
         fns.refuse_xml_keys(on, select.distinct_on)
         having = None if select.having is None else self._bind_having(select.having)
         grouped = bool(select.group_by) or having is not None
@@ -458,6 +498,9 @@ class SelectBinder:
         on = exprs[sorted_by:]
         if self.query is self.st.cursor_query and plan is stored_rows and not select.distinct:
             outputs += hidden_keys(self.st, self.query, self.scope, len(outputs))
+            if self.query.locking:
+                self.queries.locking_cursor = LockingCursor(self.st)
+                plan = self.queries.locking_cursor.add_keys(plan, outputs)
         if sets_last and any(map(contains_set, outputs)):
             plan = self._sets_of_distinct(plan, names, outputs, keys, items, on)
         else:
@@ -537,22 +580,34 @@ class SelectBinder:
         The rows are sorted and deduplicated first, and only then are the functions expanded.
         """
         plain = [expr for expr in outputs if not contains_set(expr)]
-        early = [*plan.columns, *plain]
-        plan = self._output(plan, ["early"] * len(early), early, keys, items, on)
-        computed = iter(plan.columns[len(early) - len(plain) :])
+        first = len(plan.columns)
+        early = [*plan.columns, *map(sorted_value, keys), *plain]
+        plan = self._output(plan, ["early"] * len(early), early, keys, items, on, limits=False)
+        key_columns = plan.columns[first : first + len(keys)]
+        computed = iter(plan.columns[first + len(keys) :])
         plan, exprs = add_sets(self.st, plan, [e if contains_set(e) else next(computed) for e in outputs])
+        if self.query.with_ties:
+            order = list(map(self._sort_key, key_columns, items))
+            plan = self.queries.with_ties(self.query, plan, order, self.scope)
         return Project(tuple(self._columns(names, exprs)), plan, tuple(exprs))
 
-    def _distinct_key(self, node: ast.Expr, targets: list[_Target]) -> Expr:
-        """Bind one expression of DISTINCT ON."""
-        at = _output_index(node, targets, "SELECT DISTINCT ON")
-        return self.exprs.bind_known(node) if at is None else self._output_at(node, targets, at)
+    def _distinct_key(self, node: ast.Expr, targets: list[_Target], items: list[SortItem]) -> Expr:
+        """Bind one expression of DISTINCT ON. A subquery that the query has elsewhere too is not bound again."""
+        key = self._output_expr(node, targets, "SELECT DISTINCT ON") or self._written_as(node, targets)
+        if key is not None:
+            return key
+        for sort_key, item in zip(self.query.order_by, items, strict=True):
+            if self.exprs.applies and sort_key.expr == node:
+                if resolver := self.st.resolving(node):
+                    resolver.duplicates[node.pos] = sort_key.expr
+                return sorted_value(item.expr)
+        return self.exprs.bind_known(node)
 
     def _group(self, plan: Logical, targets: list[_Target], exprs: list[Expr]) -> tuple[Logical, list[Expr]]:
         items = self.select.group_by
         distinct = isinstance(items[0], ast.GroupingSet) and items[0].kind == "DISTINCT" if items else False
         items = items[distinct:]
-        sets = grouping_sets(items, distinct=distinct)
+        sets = grouping_sets(self.st, items)
         nodes = (
             keys_of(*items) if sets is None else tuple(dict.fromkeys(node for keys in sets for node in keys))
         )
@@ -561,7 +616,7 @@ class SelectBinder:
         if resolver := self.st.resolving(self.select):
             bound = {node: node for node in nodes}
             resolver.duplicates |= {
-                key.pos: bound[key] for key in all_keys(items) if key.pos != bound[key].pos
+                key.pos: bound[key] for key in all_keys(items, bound) if key.pos != bound[key].pos
             }
         for node, key in zip(nodes, keys, strict=True):
             fns.must_compare(key.type, start_of(node))
@@ -574,6 +629,7 @@ class SelectBinder:
         if sets is not None:
             first = {node: keys.index(key) for node, key in zip(nodes, keys, strict=True)}
             places = [[first[node] for node in held] for held in sets]
+            keys, places = with_fields_of_rows(keys, without_repeated_sets(places) if distinct else places)
         return group(self.st, self.exprs, plan, keys, exprs, places)
 
     def _must_name_first_output(self, node: ast.Expr, key: Expr, targets: list[_Target]) -> None:
@@ -612,7 +668,8 @@ class SelectBinder:
                 targets += [_Target(name, value, target.expr) for name, value in columns]
                 continue
             bound = self.exprs.bind(target.expr) if self.keep_unknown else self.exprs.bind_known(target.expr)
-            targets.append(_Target(target.alias or output_name(target.expr), bound, target.expr))
+            name = target.alias or output_name(target.expr, self.st.subquery_names)
+            targets.append(_Target(name, bound, target.expr))
         return targets
 
     def _output_at(self, node: ast.Expr, targets: list[_Target], at: int) -> Expr:
@@ -655,10 +712,6 @@ class SelectBinder:
         if not isinstance(node, ast.Literal | ast.ColumnRef):
             return None
         yield_point(len(targets) // 4)
-        if clause == "ORDER BY" and isinstance(node, ast.ColumnRef) and len(node.parts) == 1:
-            same = [at for at, target in enumerate(targets) if target.name == node.parts[0]]
-            if same and all(targets[at].expr == targets[same[0]].expr for at in same):
-                return self._output_at(node, targets, same[0])
         at = _output_index(node, targets, clause)
         return None if at is None else self._output_at(node, targets, at)
 
@@ -692,8 +745,10 @@ class SelectBinder:
         sort_exprs: list[Expr],
         items: list[SortItem],
         distinct_by: list[Expr],
+        *,
+        limits: bool = True,
     ) -> Logical:
-        """Add the projection, DISTINCT and ORDER BY to the plan."""
+        """Add the projection, DISTINCT and ORDER BY to the plan, and WITH TIES unless `limits` is false."""
         exprs = list(outputs)
         cols = self._columns(names, exprs)
         keys: list[SortItem] = []
@@ -706,11 +761,7 @@ class SelectBinder:
                 raise sql_error(
                     SqlState.INVALID_COLUMN_REFERENCE, message, position=self.query.order_by[0].pos
                 )
-            column = self._key_column(expr, "sort", places, exprs, cols)
-            key = column if column.type.is_collatable else collated(self.st, [column])[0]
-            if is_in_pattern_order(item.expr):
-                key = in_pattern_order(column)
-            keys.append(SortItem(key, item.descending, item.nulls_first))
+            keys.append(self._sort_key(self._key_column(expr, "sort", places, exprs, cols), item))
         for column in [column for target in self.claims for column in target.key]:
             if column not in cols:
                 exprs.append(column)
@@ -727,18 +778,27 @@ class SelectBinder:
             plan = Distinct(plan.columns, plan)
         if keys:
             plan = Sort(plan.columns, plan, tuple(keys))
-        if self.claims:
+        if self.query.with_ties and not on:
+            plan = self.queries.with_ties(self.query, plan, keys, self.scope, self.claims)
+        elif self.claims:
             plan = ClaimRows(plan.columns, plan, self.claims)
-        if self.query.with_ties:
-            plan = self.queries.with_ties(self.query, plan, keys, self.scope)
         if late:
             plan = Project(tuple(cols), plan, tuple(exprs[i] if i in late else c for i, c in enumerate(cols)))
         if on:
             plan = self._sort_by_distinct_keys(Distinct(plan.columns, plan, on), on, keys)
+            if self.query.with_ties and limits:
+                plan = self.queries.with_ties(self.query, plan, keys, self.scope)
         if len(cols) > len(outputs):
             kept = tuple(cols[: len(outputs)])
             plan = Project(kept, plan, kept)
         return plan
+
+    def _sort_key(self, column: Col, item: SortItem) -> SortItem:
+        """Return an item of ORDER BY over the column that holds its value."""
+        key = column if column.type.is_collatable else collated(self.st, [column])[0]
+        if is_in_pattern_order(item.expr):
+            key = in_pattern_order(column)
+        return SortItem(key, item.descending, item.nulls_first)
 
     def _columns(self, names: list[str], exprs: list[Expr]) -> list[Col]:
         """Create the output columns. A plain column keeps its id the first time it is output."""
@@ -779,7 +839,8 @@ class SelectBinder:
             return ()
         places = ExprIndex(exprs)
         on = dict.fromkeys(self._key_column(expr, "on", places, exprs, cols) for expr in distinct_by)
-        leading = [sorted_value(k.expr) for k in keys[: len(on)]]
+        varying_count = sum(not isinstance(exprs[cols.index(column)], Const) for column in on)
+        leading = [sorted_value(k.expr) for k in keys[:varying_count]]  # The sort keys lack the constants.
         if any(k not in on for k in leading):
             raise sql_error(
                 SqlState.INVALID_COLUMN_REFERENCE,

@@ -3,7 +3,7 @@
 Index entries, generated columns and the places of rows in partitions were computed with the older results, so such a
 definition must go on computing them. A newer definition marks each corrected expression (`BindContext.corrects`).
 The body of an immutable routine, or of one that a definition calls, counts as a definition. It is marked as a whole
-(`FunctionDesc.is_corrected`), together with the statements that it runs with EXECUTE.
+(`uncorrected_in`), together with the statements that it runs with EXECUTE.
 
 An older call gets another name, so that the planner does not take it for the same call in a query. That is done only if
 its arguments allow the two results to differ. Other indexes therefore stay in use.
@@ -18,6 +18,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.sql.binder.scope import BindContext
+from txndb.sql.catalog.descriptors import FunctionDesc
 from txndb.sql.parse import ast
 from txndb.sql.parse.walk import transform_tree
 from txndb.sql.plan.expr import Call, Const, Expr
@@ -46,11 +47,24 @@ def as_written_now(syntax: ast.Expr) -> ast.Expr:
     )
 
 
-def as_written_before(syntax: ast.Statement) -> ast.Statement:
-    """Return a statement with the meaning that its text has in an older routine."""
+def with_row_between(query: ast.Query) -> ast.Query:
+    """Correct BETWEEN in the query of an older view, whose results are not stored anywhere."""
     return transform_tree(
-        syntax,
-        lambda node: replace(node, is_uncorrected=True) if isinstance(node, ast.Correctable) else node,
+        query, lambda node: replace(node, is_uncorrected=False) if isinstance(node, ast.Between) else node
+    )
+
+
+def uncorrected_in(function: FunctionDesc) -> tuple[type[ast.Correctable], ...]:
+    """Return the kinds of expressions that were corrected after a routine's body was stored."""
+    if not function.is_corrected:
+        return (ast.Correctable,)
+    return () if function.has_row_between else (ast.Between,)
+
+
+def as_written_before(syntax: ast.Statement, kinds: tuple[type[ast.Correctable], ...]) -> ast.Statement:
+    """Return a statement with the meaning that its text has in an older routine, whose `kinds` are uncorrected."""
+    return transform_tree(
+        syntax, lambda node: replace(node, is_uncorrected=True) if isinstance(node, kinds) else node
     )
 
 

@@ -68,6 +68,7 @@ from txndb.sql.functions.registry import ORDERED_SETS, SPECIAL_FORMS, WINDOW_FUN
 from txndb.sql.large_values import paced
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import WithPart
+from txndb.sql.parse.column_names import first_operand
 from txndb.sql.plan.expr import (
     And,
     Call,
@@ -111,7 +112,7 @@ from txndb.sql.types.core import (
     element_of,
     row_type,
 )
-from txndb.sql.types.ordering import group_key
+from txndb.sql.types.ordering import compares, group_key
 from txndb.sql.types.representations import ValueKind
 
 MERGE_ACTION = "\0merge action"
@@ -495,7 +496,11 @@ class ExprBinder:
         if isinstance(left, ast.RowExpr) and isinstance(right, ast.RowExpr):
             equal = self._row_comparison("=", left, right, node.pos)
         else:
-            equal = self.operator("=", self.bind(left), self.bind(right), node.pos)
+            sides = self.bind(left), self.bind(right)
+            for value, other in zip(sides, (right, left), strict=True):
+                if other == ast.Literal("null", None) and not compares(value.type):
+                    return IsTest(BOOL, value, "NULL", not node.negated)
+            equal = self.operator("=", *sides, node.pos)
         parts = equal.args if isinstance(equal, And) else (equal,)
         tests = tuple(IsDistinct(BOOL, part, node.negated) for part in parts if isinstance(part, Call))
         if len(tests) == 1:
@@ -516,13 +521,27 @@ class ExprBinder:
         return self.operator(op, arg, pattern, node.pos)
 
     def _between(self, node: ast.Between) -> Expr:
-        arg = self.bind(node.arg)
-        low = self.bind(node.low)
-        high = self.bind(node.high)
-        inside: Expr = self._range(arg, low, high, node.pos)
-        if node.symmetric:
-            inside = Or(BOOL, (inside, self._range(arg, high, low, node.pos)))
+        has_rows = any(_compares_fields(node.arg, bound) for bound in (node.low, node.high))
+        if has_rows and self.st.corrects(node, Since.ROW_BETWEEN):
+            ranges = [self._row_range(node, node.low, node.high)]
+            if node.symmetric:
+                ranges.append(self._row_range(node, node.high, node.low))
+        else:
+            arg, low, high = map(self.bind, (node.arg, node.low, node.high))
+            ranges = [self._range(arg, low, high, node.pos)]
+            if node.symmetric:
+                ranges.append(self._range(arg, high, low, node.pos))
+        inside = Or(BOOL, tuple(ranges)) if node.symmetric else ranges[0]
         return Not(BOOL, inside) if node.negated else inside
+
+    def _row_range(self, node: ast.Between, low: ast.Expr, high: ast.Expr) -> Expr:
+        comparisons = (
+            self._binary(ast.Binary(op, node.arg, bound, pos=node.pos))
+            if _compares_fields(node.arg, bound)
+            else self.operator(op, self.bind(node.arg), self.bind(bound), node.pos)
+            for op, bound in ((">=", low), ("<=", high))
+        )
+        return And(BOOL, tuple(comparisons))
 
     def _range(self, arg: Expr, low: Expr, high: Expr, position: int) -> Expr:
         first = self.operator(">=", arg, low, position)
@@ -572,7 +591,11 @@ class ExprBinder:
     def inner_query(self, query: ast.Query) -> tuple[Logical, Scope]:
         """Return a subquery's plan, and its scope, which records the outer columns that it reads."""
         inner = Scope(self.scope, self)
-        plan, _ = self.bind_query(query, inner)
+        plan, names = self.bind_query(query, inner)
+        if names:
+            self.st.subquery_names[id(query)] = names[0]
+            if resolver := self.st.resolving(query):
+                resolver.subquery_names[id(query)] = names[0]
         for outer, _ in inner.outer.values():
             self.positions.setdefault(outer.id, query.pos)
         return plan, inner
@@ -1060,6 +1083,16 @@ def target_places(body: ast.QueryBody, width: int) -> list[int]:
         exprs = at.rows[0]
     places = [start_of(expr) for expr in exprs[:width]]
     return places if len(places) == width else [body.pos] * width
+
+
+def _compares_fields(left: ast.Expr, right: ast.Expr) -> bool:
+    """Return whether a comparison is of a row constructor with another, or with the columns of a subquery."""
+    if not isinstance(left, ast.RowExpr) or not isinstance(right, ast.ScalarSubquery):
+        return isinstance(left, ast.RowExpr) and isinstance(right, ast.RowExpr)
+    first = first_operand(right.query)
+    values = first.rows[0] if isinstance(first, ast.Values) else [target.expr for target in first.targets]
+    # A single value may be a whole row.
+    return len(values) > 1 or len(left.items) == 1 or any(isinstance(value, ast.Star) for value in values)
 
 
 def sort_item(binder: ExprBinder, key: ast.SortKey, expr: Expr | None = None) -> SortItem:

@@ -47,8 +47,8 @@ class Variables(msgspec.Struct, frozen=True):
     """The number of variables that can also be referenced as $1, $2 …"""
     conflict: str = "use_column"
     """How a name that matches both a variable and a column resolves: "use_column", "use_variable" or "error"."""
-    is_uncorrected: bool = False
-    """Whether the routine is immutable, and keeps the results that it had when it was stored (`compat`)."""
+    uncorrected: tuple[type[ast.Correctable], ...] = ()
+    """The kinds of expressions that keep the results which they had when the routine was stored (`compat`)."""
     trigger_rows: tuple[tuple[int, int | None], ...] = ()
     """The slots of NEW and OLD, each with the slot of its table's oid, or with None if the row is not stored."""
 
@@ -130,7 +130,7 @@ class Variables(msgspec.Struct, frozen=True):
                     return replace(
                         node, targets=tuple(replace(t, expr=e) for t in node.targets for e in fields(t.expr))
                     )
-                case ast.Correctable() if self.is_uncorrected:
+                case ast.Correctable() if isinstance(node, self.uncorrected):
                     return replace(node, is_uncorrected=True)
                 case ast.Values():
                     return replace(

@@ -96,8 +96,15 @@ async def create_routine(c: DdlContext, node: CreateRoutine) -> str:
 async def store_routine(c: DdlContext, made: FunctionDesc, *, or_replace: bool) -> FunctionDesc:
     """Store a routine under a new id, or under the id of the routine that it replaces."""
     old = _same_signature(c, made)
-    is_repeated = old is not None and old.body == made.body and not old.is_corrected
-    made = replace(made, is_corrected=c.kv.version_in_use >= Since.CORRECTED_EXPRESSIONS and not is_repeated)
+    if old is not None and old.body == made.body:  # The same body keeps its results.
+        made = replace(made, is_corrected=old.is_corrected, has_row_between=old.has_row_between)
+    else:
+        version = c.kv.version_in_use
+        made = replace(
+            made,
+            is_corrected=version >= Since.CORRECTED_EXPRESSIONS,
+            has_row_between=version >= Since.ROW_BETWEEN,
+        )
     if old is not None:
         if not or_replace:
             raise sql_error(

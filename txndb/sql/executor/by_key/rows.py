@@ -26,7 +26,6 @@ from txndb.sql.executor.operators.base import (
     Operator,
     Project,
     WideProject,
-    check_bound,
 )
 from txndb.sql.executor.operators.lock_and_recheck import LockAndRecheck
 from txndb.sql.executor.operators.locked_point import LockedPoint
@@ -34,6 +33,7 @@ from txndb.sql.executor.operators.locking_scan import LockingScan
 from txndb.sql.executor.operators.scan import FIRST_ROWS, PointScan, ShortScan, SpanScan
 from txndb.sql.executor.references.scans import UnderCatalogLease
 from txndb.sql.executor.table import IndexCodec, TableCodec
+from txndb.sql.plan.logical import check_bound
 from txndb.sql.types.context import ScanTarget
 from txndb.txn.api import Lock
 from txndb.txn.upgrades import UpgradeHistory

@@ -11,8 +11,6 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 
 from msgspec import Struct
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Batch, BoundedBatch, Row
 from txndb.sql.executor.codegen import Rows as Rows
@@ -20,6 +18,7 @@ from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.spill.accounts import PinnedRows
 from txndb.sql.executor.spill.sizes import BATCH_BYTES, in_batches, rows_bytes
 from txndb.sql.executor.spill.stores import RowStore
+from txndb.sql.plan.logical import check_bound
 from txndb.sql.types import EvalContext
 
 
@@ -229,16 +228,28 @@ class Limit(Operator):
                 return
 
 
-def check_bound(value: int | None, name: str) -> int | None:
-    """Return the value of a LIMIT or OFFSET; raise an error if it is negative."""
-    if value is not None and value < 0:
-        code = (
-            SqlState.INVALID_ROW_COUNT_IN_LIMIT_CLAUSE
-            if name == "LIMIT"
-            else SqlState.INVALID_ROW_COUNT_IN_RESULT_OFFSET_CLAUSE
-        )
-        raise sql_error(code, f"{name} must not be negative")
-    return value
+class LimitWithTies(Operator):
+    """Emits the first rows of a sorted input, and those after them that have the same `keys` as the last."""
+
+    input: Operator
+    bounds: Callable[[Row, Sequence[Datum], EvalContext], Row]
+    keys: Batch
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        left, _ = await x.call(self.bounds, ())
+        if not left:
+            return
+        last_key = None
+        async for batch in self.input.batches(x):
+            end = min(left, len(batch))
+            left -= end
+            if not left:
+                keys = await x.call(self.keys, batch[max(end - 1, 0) :])
+                last_key = keys.pop(0) if end else last_key
+                end += next((count for count, key in enumerate(keys) if key != last_key), len(keys))
+            yield batch[:end]
+            if end < len(batch):
+                return
 
 
 class UnionAll(Operator):

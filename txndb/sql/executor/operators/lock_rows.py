@@ -15,22 +15,23 @@ from typing import Any, Final
 
 from txndb.errors import ConcurrentUpdateError, InternalError
 from txndb.primitives.datum import Datum
+from txndb.primitives.ids import Timestamp
 from txndb.sql.binder.query.inheritance import is_append_rel
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.operators.base import Operator, Rows, check_bound
+from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.locking_scan import referenced_existence_keys, row_is_locked
-from txndb.sql.executor.read_committed import RestartStatementError, read_committed_view
+from txndb.sql.executor.read_committed import RestartStatementError, lock_and_read, read_committed_view
 from txndb.sql.executor.snapshot_isolation import require_same_keys
 from txndb.sql.executor.spill.sizes import value_bytes
 from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.table import table_codec
-from txndb.sql.plan.logical import LockTarget
+from txndb.sql.plan.logical import LockTarget, check_bound
 from txndb.sql.types import EvalContext
-from txndb.txn.api import Claim, Lock, Txn
+from txndb.txn.api import Claim, Lock, Txn, UnlockedView
 from txndb.txn.reads.scanning import LockingReader
 
 AT_ONCE: Final = 64
@@ -55,7 +56,44 @@ class LockedTable:
         self.table = target.table
         self.lock = target.lock
         self.nowait = target.nowait
+        self.skips_locked = target.wait_policy == "SKIP LOCKED"
         self.slots = slots
+
+    async def lock_fetched(
+        self, catalog: Catalog, txn: Txn, rows: Rows, snapshot: UnlockedView
+    ) -> list[Claim]:
+        """Lock the rows that a cursor has read at `snapshot`, and return the outcome for each, as `claim` does."""
+        if self.nowait or self.skips_locked:
+            return await self.claim(catalog, txn, rows, snapshot.fix())
+        keys = self.keys_of(catalog, rows)
+        txn.newest_locked = Timestamp(0)
+        values = await lock_and_read(txn, keys, self.lock)
+        has_changed = txn.newest_locked > snapshot.fix()
+        if self.lock is Lock.UPDATE:
+            await txn.lock(self._referenced_keys(catalog, rows, values))
+        if txn.snapshot is not None:
+            if has_changed:
+                raise ConcurrentUpdateError
+            if self.lock is Lock.KEY_SHARE:
+                await require_same_keys(catalog, txn, keys)
+        elif has_changed or self.lock is Lock.KEY_SHARE:
+            earlier_values = await snapshot.get(keys)
+            return [
+                Claim.OWN if old == new else Claim.CHANGED
+                for old, new in zip(earlier_values, values, strict=True)
+            ]
+        return [Claim.OWN] * len(rows)
+
+    def _referenced_keys(self, catalog: Catalog, rows: Rows, values: Sequence[bytes | None]) -> list[bytes]:
+        """Return the existence keys of the stored rows in the unique indexes that foreign keys refer to."""
+        by_table: dict[int, list[bytes | None]] = {}
+        for row, value in zip(rows, values, strict=True):
+            by_table.setdefault(self._table(catalog, row).id, []).append(value)
+        keys: list[bytes] = []
+        for table_id, stored in by_table.items():
+            if existence_keys := referenced_existence_keys(catalog, table_of(catalog, table_id)):
+                keys += existence_keys(stored)
+        return keys
 
     async def claim(self, catalog: Catalog, txn: Txn, rows: Rows, since: Any) -> list[Claim]:
         """Try to lock each row without waiting, and return the outcome for each.

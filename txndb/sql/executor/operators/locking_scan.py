@@ -105,7 +105,9 @@ class ScanLocking:
 
     def context(self, x: ExecContext) -> ExecContext:
         """The statement's context with the view for this scan."""
-        locks_itself = self.policy == "BLOCK" or (self.policy == "NOWAIT" and not read_committed_view(x.view))
+        locks_itself = self.policy == "BLOCK" or (
+            self.policy != "SKIP LOCKED" and not read_committed_view(x.view)
+        )
         if x.txn is not None and locks_itself:
             return x.with_view(_LockingView(self, x.view, x.txn))
         if x.unlocked is None:
@@ -139,7 +141,7 @@ class _LockingView:
 
     @contextmanager
     def _wait_policy(self) -> Iterator[None]:
-        if self._locking.policy == "BLOCK":
+        if self._locking.policy != "NOWAIT":
             yield
             return
         try:

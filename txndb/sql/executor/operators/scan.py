@@ -23,11 +23,12 @@ from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.virtual import VirtualTable, session_of
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import PAUSE_ROWS, REQUEST_ROWS, Bindings, ExecContext
-from txndb.sql.executor.operators.base import Operator, Rows, check_bound, skipping
+from txndb.sql.executor.operators.base import Operator, Rows, skipping
 from txndb.sql.executor.operators.bucket_merge import SPANS_AT_ONCE, BucketMerge
 from txndb.sql.executor.scans.bounds import BoundsCode
 from txndb.sql.executor.scans.scan_spec import Program, first_rows_program
 from txndb.sql.executor.spill.sizes import BATCH_BYTES
+from txndb.sql.plan.logical import check_bound
 from txndb.sql.types import EvalContext
 from txndb.txn.api import Lock, ScanOptions, Span, SpanBatch
 from txndb.txn.coordinator import Transaction

@@ -279,8 +279,8 @@ class RowWriter:
         """Count written rows, and report them to publications and to the statements that `work` runs within."""
         table = self.codec.table
         block.count_rows(table.id, len(old), len(new))
-        if block.key_changes is not None and old:
-            block.key_changes.note(table.id, old, new)
+        if block.key_changes is not None:
+            block.key_changes.note(self.codec, old, new)
         if table.is_reference and (old or new):
             block.catalog_use.note_reference_write(table)
         if self.published is not None:

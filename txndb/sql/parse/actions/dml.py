@@ -65,7 +65,6 @@ def insert(
     on_conflict: ast.OnConflict | None,
     returning: Returning | None,
 ) -> ast.Insert:
-    parts = tuple(c.target if isinstance(c, _Part) else None for c in source.columns)
     return ast.Insert(
         table,
         alias.value if alias else None,
@@ -77,9 +76,15 @@ def insert(
         tuple(with_ or ()),
         source.overriding,
         pos=pos,
-        parts=parts if any(parts) else (),
+        parts=_parts_of(source.columns),
         row_aliases=returning.aliases if returning else (),
     )
+
+
+def _parts_of(columns: list[ast.Name]) -> tuple[ast.Expr | None, ...]:
+    """Return the part of each column that a list names, or () if it names only whole columns."""
+    parts = tuple(column.target if isinstance(column, _Part) else None for column in columns)
+    return parts if any(parts) else ()
 
 
 def insert_source(ctx: ParseContext, pos: int, overriding: str | None, query: ast.Query) -> InsertSource:
@@ -192,14 +197,16 @@ def assign_element(
     return ast.Assignment((column.value,), value, target=_part_of(column.value, places, pos), pos=pos)
 
 
-def assign_many(ctx: ParseContext, pos: int, columns: list[str], value: ast.Expr) -> ast.Assignment:
+def assign_many(ctx: ParseContext, pos: int, columns: list[ast.Name], value: ast.Expr) -> ast.Assignment:
     if not isinstance(value, ast.RowExpr | ast.ScalarSubquery):
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED,
             "source for a multiple-column UPDATE item must be a sub-SELECT or ROW() expression",
             position=value.pos,
         )
-    return ast.Assignment(tuple(columns), value, True, pos=pos)
+    return ast.Assignment(
+        tuple(column.name for column in columns), value, True, parts=_parts_of(columns), pos=pos
+    )
 
 
 def delete(

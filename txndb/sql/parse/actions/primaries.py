@@ -18,7 +18,7 @@ NUMERIC_EXPONENT_MAX: Final = 131_071
 
 
 qualified_star = NodeBuilder(ast.Star, "qualifier _star")
-row = NodeBuilder(ast.RowExpr, "items", items=())
+row = NodeBuilder(ast.RowExpr, "items", items=(), has_key_word=True)
 array_subquery = NodeBuilder(ast.ArraySubquery, "query")
 array_empty = NodeBuilder(ast.ArrayExpr, items=())
 array_items = NodeBuilder(ast.ArrayExpr, "items")

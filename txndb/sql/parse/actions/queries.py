@@ -180,6 +180,10 @@ def tail_fetch(
     return Tail("FETCH", pos, count or ast.Literal("integer", 1, pos=pos), ties)
 
 
+def signed_count(ctx: ParseContext, pos: int, sign: Token, number: ast.Expr) -> ast.Expr:
+    return ast.Unary(sign.value, number, pos=pos)
+
+
 def tail_lock(ctx: ParseContext, pos: int, strength: Any, of: list[ast.Name] | None, wait: Any) -> Tail:
     return Tail("LOCK", pos, ast.Locking(strength, tuple(of or ()), wait or "BLOCK", pos=pos))
 

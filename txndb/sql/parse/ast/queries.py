@@ -30,7 +30,7 @@ class Node(msgspec.Struct, frozen=True, eq=False, kw_only=True):
         )
 
 
-_NOT_COMPARED = ("pos", "end", "is_uncorrected")
+_NOT_COMPARED = ("pos", "end", "is_uncorrected", "has_key_word")
 BUILT_IN = -1
 
 
@@ -231,7 +231,7 @@ class Like(Expr, frozen=True, eq=False):
     negated: bool = False
 
 
-class Between(Expr, frozen=True, eq=False):
+class Between(Correctable, frozen=True, eq=False):
     arg: Expr
     low: Expr
     high: Expr
@@ -327,6 +327,8 @@ class RowExpr(Expr, frozen=True, eq=False):
 
     items: tuple[Expr, ...]
     names: tuple[str, ...] = ()
+    has_key_word: bool = False
+    """Whether it is written with ROW. In a grouping set it is then one key, and otherwise a list of keys."""
 
 
 class When(Node, frozen=True, eq=False):
@@ -664,6 +666,13 @@ class Assignment(Node, frozen=True, eq=False):
     """Whether the columns are written in parentheses, as in `(a, b) = …`."""
     target: Expr | None = None
     """The target expression if only an element or field is assigned, such as `a[1]` in `SET a[1] = e`."""
+    parts: tuple[Expr | None, ...] = ()
+    """The `target` of each column in parentheses, if any of them has one."""
+
+    @property
+    def targets(self) -> tuple[Expr | None, ...]:
+        """The assigned part of each column, or None if the whole column is assigned."""
+        return self.parts or (self.target,) * len(self.columns)
 
 
 class IndexElement(Node, frozen=True, eq=False):

@@ -161,6 +161,7 @@ class Planner:
         folded = source.folded
         return (
             source.text,
+            source.for_cursor,
             source.kinds if folded is None else (folded.oids, folded.row_lists, source.client_params),
             info.database_id,
             info.database,

@@ -84,7 +84,7 @@ class Source(msgspec.Struct, eq=False):
     node's plan cache is not used.
     """
     for_cursor: bool = False
-    """Whether this is the query of a cursor. Its `text` or `kinds` must then differ from those of a plain query."""
+    """Whether this is the query of a cursor."""
     is_cacheable: bool = True
     """False if the syntax tree was made for one execution, so that the text does not stand for it."""
     sql: str = ""

@@ -10,7 +10,8 @@ its current row and only moves forward (PostgreSQL lets some plans go backward, 
 
 Invariants:
 1. A cursor shows its transaction as it was at DECLARE: before the transaction writes, the rows still to come are read
-   (`materialize`) into a store that can spill.
+   (`materialize`) into a store that can spill. With a locking clause they are only chosen then, and a FETCH locks
+   them, or skips those that the transaction has written (`running.locking_query`).
 2. A cursor ends with its transaction, or with the savepoint after which it was declared. A WITH HOLD cursor reads all
    its rows at the commit. If declared outside a transaction, it keeps reading at its own snapshot, without locks.
 
@@ -20,7 +21,7 @@ Cursors and protocol portals share a namespace: Execute can read a cursor, and F
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable
 from typing import Final
 
 import msgspec
@@ -39,6 +40,7 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.row_sources import RowKey, StoredKeys
 from txndb.sql.session.api import ColumnInfo, Result
 from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.queries.streams import LockingStream, close_stream, wanting
 
 Row = tuple[Datum, ...]
 READ_AHEAD_ROWS: Final = 1000
@@ -96,7 +98,8 @@ class Cursor(msgspec.Struct, eq=False):
         if self._account is None:
             self._account = self.new_account()
         try:
-            self._account.pin_total(self._fixed_bytes + self._batch_bytes + self.rows.shrink())
+            unread_bytes = self.stream.idle_bytes() if isinstance(self.stream, LockingStream) else 0
+            self._account.pin_total(self._fixed_bytes + self._batch_bytes + unread_bytes + self.rows.shrink())
         except BaseException:
             self.broken = True  # It may have moved past rows that the client did not get.
             raise
@@ -122,7 +125,7 @@ class Cursor(msgspec.Struct, eq=False):
             for piece in self.rows.pieces(first=first, end=first + len(numbers)):
                 if rows:
                     await asyncio.sleep(0)
-                rows.add(piece if self.key_log is None else [row[:width] for row in piece])
+                rows.add(piece if len(piece[0]) == width else [row[:width] for row in piece])
         except BaseException:
             self.broken = True  # It has moved past rows that the client did not get.
             rows.discard()
@@ -247,7 +250,7 @@ class Cursor(msgspec.Struct, eq=False):
         """Read up to row number `until`, or all rows for None."""
         while self.stream is not None and (until is None or self.read_count < until):
             try:
-                batch = await anext(self.stream)
+                batch = await anext(wanting(self.stream, None if until is None else until - self.read_count))
                 self._batch_bytes = rows_bytes(batch)
                 self.rows.extend(batch)
             except StopAsyncIteration:
@@ -261,6 +264,18 @@ class Cursor(msgspec.Struct, eq=False):
         """Read all remaining rows. This is done before the transaction writes, so that the cursor does not
         see the write.
         """
+        if not isinstance(self.stream, LockingStream):
+            await self.read_to_end()
+            return
+        try:
+            await self.stream.materialize()
+        except BaseException:
+            self.broken = True
+            raise
+        self.settle()
+
+    async def read_to_end(self) -> None:
+        """Read all remaining rows, and lock them if the query has a locking clause."""
         if self.stream is not None:
             await self._read(None)
             self.settle()
@@ -282,8 +297,7 @@ class Cursor(msgspec.Struct, eq=False):
         """End the query."""
         stream = self.stream
         self.stream = None
-        if isinstance(stream, AsyncGenerator):
-            await stream.aclose()
+        await close_stream(stream)
         if self.persisted and stream is not None:
             self.block.count_commit()
             self.block.release()  # the cursor owns this snapshot

@@ -61,9 +61,14 @@ class OpenQueries:
         """Prepare a new cursor, whose rows from `view` end with the keys of `sources`, for WHERE CURRENT OF."""
         if sources:
             cursor.key_log = KeyLog(sources, self._new_account)
-            cursor.block.key_changes = cursor.block.key_changes or KeyChanges(self._key_logs)
+            self.key_changes_of(cursor.block)
             if isinstance(view, StatementView) and view.txn.snapshot is None and not sources[0].is_locked:
                 cursor.unlocked_read_ts = view.snapshot.fix()
+
+    def key_changes_of(self, block: Block) -> KeyChanges:
+        """Return what tells the cursors of a transaction about its writes, and start it if necessary."""
+        block.key_changes = block.key_changes or KeyChanges(self._key_logs)
+        return block.key_changes
 
     def _key_logs(self) -> Iterator[KeyLog]:
         for cursor in self.cursors.values():

@@ -12,7 +12,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 
 import msgspec
 
@@ -27,6 +27,7 @@ from txndb.sql.session.api import ColumnInfo, Result
 from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.queries.cursors import CURSOR_BYTES, Cursor
 from txndb.sql.session.queries.prepared import PreparedStatement
+from txndb.sql.session.queries.streams import LockingStream, close_stream, wanting
 
 
 class Portal(msgspec.Struct, eq=False):
@@ -49,7 +50,7 @@ class Portal(msgspec.Struct, eq=False):
     """Whether rows can be fetched: the query has started, and has neither failed nor been closed."""
     block: Block | None = None
     _rows_ahead: int = 1
-    """How many rows to read ahead to learn whether there are more. It is 0 for a query with side effects."""
+    """How many rows to read ahead to learn whether there are more. It is 0 for a query with side effects or locks."""
     _is_materialized: bool = False
     tag: str = "SELECT 0"
     """The command tag, whose row count is replaced in each result."""
@@ -76,7 +77,7 @@ class Portal(msgspec.Struct, eq=False):
         has_effects: bool,
     ) -> None:
         """Start the portal's query."""
-        self._rows_ahead = 0 if has_effects else 1
+        self._rows_ahead = 0 if has_effects or isinstance(stream, LockingStream) else 1
         self.columns = columns
         self.stream = stream
         self.buffer = []
@@ -112,7 +113,9 @@ class Portal(msgspec.Struct, eq=False):
         try:
             while not self.done and (not max_rows or len(self.buffer) < max_rows + self._rows_ahead):
                 assert self.stream is not None
-                row_batch = await anext(self.stream, None)
+                row_batch = await anext(
+                    wanting(self.stream, max_rows - len(self.buffer) if max_rows else None), None
+                )
                 if row_batch is None:
                     self.done = True
                 else:
@@ -167,6 +170,9 @@ class Portal(msgspec.Struct, eq=False):
         stream = self.stream
         if stream is None or self.done or self._is_materialized:
             return
+        if isinstance(stream, LockingStream):
+            await self._choose_remaining(stream)
+            return
         rows = RowStore(self.new_account())
         failure = None
         try:
@@ -181,12 +187,18 @@ class Portal(msgspec.Struct, eq=False):
         self.stream = _replay(rows, failure)
         self._is_materialized = True
 
+    async def _choose_remaining(self, query: LockingStream) -> None:
+        try:
+            await query.materialize()
+        except BaseException:
+            self._fail()
+            raise
+
     async def close(self) -> None:
         """End the query."""
         stream = self.stream
         self._fail()
-        if isinstance(stream, AsyncGenerator):
-            await stream.aclose()
+        await close_stream(stream)
 
 
 async def _replay(rows: RowStore, failure: SqlError | None) -> AsyncIterator[Rows]:

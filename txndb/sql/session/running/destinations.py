@@ -12,6 +12,7 @@ from txndb.sql.session.guard import Guard
 from txndb.sql.session.queries.cursors import Cursor
 from txndb.sql.session.queries.portals import Portal
 from txndb.sql.session.running.execution import Destination, Execution
+from txndb.sql.session.running.locking_query import LockingQuery
 from txndb.sql.session.running.streaming import StoredResult, StreamingResult
 from txndb.sql.types.context import USUAL_STYLES
 
@@ -71,6 +72,10 @@ class ToPortal(Destination[None]):
         portal = self._portal
         executable = execution.executable
         portal.block = execution.block
+        if executable.plan.cursor_locks:
+            rows_at_fetch = LockingQuery(execution, width=len(execution.columns or ()))
+            portal.begin(execution.columns, rows_at_fetch, has_effects=executable.plan.has_effects)
+            return
         is_read_later = self._only_rows is None
         if executable.may_write or (is_read_later and _would_delay_effects(execution)):
             count, rows = await execution.run_to_end()
@@ -100,7 +105,7 @@ class ToCursor(Destination[Cursor]):
         new_account = execution.transactions.context.result_account
         cursor = Cursor(
             execution.block,
-            execution.batches(),
+            LockingQuery(execution) if execution.executable.plan.cursor_locks else execution.batches(),
             columns,
             new_account,
             RowStore(new_account()),

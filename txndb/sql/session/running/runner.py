@@ -318,7 +318,12 @@ class QueryRunner:
         """
         portal.done = True  # Otherwise `materialize` would start it too.
         destination = ToPortal(portal, max_rows if block is None else None)
-        await self.run(portal.prepared.source, portal.params, block, destination)
+        source = portal.prepared.source
+        node = self._planner.node(source)
+        if portal.name and block is not None and isinstance(node, ast.Query) and node.locking:
+            # Drivers implement their cursors with named portals.
+            source = replace(source, for_cursor=True, keyed_plan=None)
+        await self.run(source, portal.params, block, destination)
 
     async def materialize(self, block: Block) -> None:
         """Read the remaining rows of all portals and cursors into memory before `block` writes, so that they do not see
