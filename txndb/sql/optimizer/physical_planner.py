@@ -179,7 +179,7 @@ class PhysicalPlanner:
         if node.last_rank is None:
             below = self.choose(rows, Wanted(wanted.order if items else ()))
         else:
-            below = plan_first_ranks(self._context, self.choose, rows, items, node.last_rank)
+            below = plan_first_ranks(self.context, self.choose, rows, items, node.last_rank)
         window_columns = node.columns[len(node.input.columns) :]
         layout = below.layout | {column.id: below.width + at for at, column in enumerate(window_columns)}
         fields = above(

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.binder.definitions.resolver import list_node, type_node
 from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.modify.arbiters import Arbiters, ConditionalArbiter, infer_arbiters
