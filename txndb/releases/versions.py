@@ -269,3 +269,7 @@ class Since:
     """BETWEEN compares row constructors field by field in stored definitions too (`binder.scalar.compat`)."""
     ROW_KEYS_AND_PARTS: Final = 22
     """Stored definitions may have `ROW(…)` as one key of a grouping set, and parts of columns in `SET (…) = …`."""
+    CORRECTED_XML: Final = 22
+    """Stored definitions and routines mark that their XML functions are corrected (`binder.scalar.compat`)."""
+    REVISED_UNACCENT: Final = 22
+    """A database may have the unaccent rules of PostgreSQL 18."""

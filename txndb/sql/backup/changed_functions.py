@@ -82,7 +82,7 @@ def _behavior(function: FunctionDesc) -> tuple[object, ...]:
         function.effective_volatility,
         function.settings,
         function.is_corrected,
-        function.has_row_between,
+        function.has_corrections_of_22,
         tuple(argument.type_oid for argument in (*function.arguments, function.result)),
         tuple(definition.tree for definition in definitions_in(function)),
     )

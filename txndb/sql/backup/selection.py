@@ -219,6 +219,8 @@ class Selection:
                 hint="Restore into a database with the same locale, or use pg_dump.",
             )
         versions = self.source.database_versions(tables[0].database_id)
+        if self.source.extension(tables[0].database_id, "unaccent") is None:
+            versions = replace(versions, unaccent_version=into.versions.unaccent_version)
         for table in tables if versions != into.versions else ():
             if depends_on_versions(table):
                 raise sql_error(

@@ -1195,8 +1195,8 @@ class FunctionDesc(_InSchema, frozen=True, tag="function"):
     acl: Acl | None = None
     is_corrected: bool = False
     """Whether the body was stored since `Since.CORRECTED_EXPRESSIONS`. An index may hold an older one's results."""
-    has_row_between: bool = False
-    """Whether the body was stored since `Since.ROW_BETWEEN`, for the same reason."""
+    has_corrections_of_22: bool = False
+    """Whether the body was stored since `Since.ROW_BETWEEN` and `Since.CORRECTED_XML`, for the same reason."""
     has_immutable_body: bool = False
     """Whether it counts as immutable although it is not marked so (`ddl.functions.simple_functions`)."""
 

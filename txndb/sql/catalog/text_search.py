@@ -94,21 +94,26 @@ def _dictionary(stored: SearchDictionaryDesc) -> Dictionary:
 
 @lru_cache(maxsize=64)
 def compile_search_objects(
-    stored: tuple[SearchDesc, ...], *, has_revised_stems: bool = False
+    stored: tuple[SearchDesc, ...], *, has_revised_stems: bool = False, has_revised_unaccent: bool = False
 ) -> SearchObjects:
     dictionaries = {one.id: _dictionary(one) for one in stored if isinstance(one, SearchDictionaryDesc)}
-    compile_one = SearchObjects({}, dictionaries, has_revised_stems).compile
+    compile_one = SearchObjects({}, dictionaries, has_revised_stems, has_revised_unaccent).compile
     configurations = (one for one in stored if isinstance(one, SearchConfigurationDesc))
     return SearchObjects(
-        {one.id: compile_one(one.by_token_type) for one in configurations}, dictionaries, has_revised_stems
+        {one.id: compile_one(one.by_token_type) for one in configurations},
+        dictionaries,
+        has_revised_stems,
+        has_revised_unaccent,
     )
 
 
 def database_search_objects(catalog: Catalog, database_id: int) -> SearchObjects:
-    """Return a database's configurations and dictionaries, with the stems of its option STEMMER_VERSION."""
-    postgres = BY_MAJOR[catalog.database_versions(database_id).stemmer_version]
+    """Return a database's configurations and dictionaries, as its STEMMER_VERSION and UNACCENT_VERSION have them."""
+    versions = catalog.database_versions(database_id)
     return compile_search_objects(
-        catalog.search_objects(database_id), has_revised_stems=postgres.has_revised_stems
+        catalog.search_objects(database_id),
+        has_revised_stems=BY_MAJOR[versions.stemmer_version].has_revised_stems,
+        has_revised_unaccent=BY_MAJOR[versions.unaccent_version].has_revised_unaccent,
     )
 
 

@@ -242,7 +242,7 @@ class Activation:
         for node in self.call_stack.context.services.parsed(text):
             kind = "dynamic"
             if (uncorrected := self.program.body.given.uncorrected) and isinstance(node, PLANNED):
-                kind = f"dynamic with uncorrected {uncorrected[0].__name__}"
+                kind = f"dynamic with uncorrected {uncorrected[0]}"
                 node = as_written_before(node, uncorrected)
             for_cursor = reader.needs_cursor(node)
             source = Source(

@@ -254,7 +254,7 @@ class Routines:
             language="plpgsql",
             body=node.body.text,
             is_corrected=True,
-            has_row_between=True,
+            has_corrections_of_22=True,
         )
         with located_in(node.body):
             body = self.call_stack.cached(None, lambda st: bind_body(st, function, RoutineCall(0, (), VOID)))

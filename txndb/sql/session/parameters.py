@@ -15,7 +15,11 @@ TRANSACTION_PARAMETERS: Final = {
 }
 """The parameters that are transaction modes rather than session settings, with their defaults."""
 
-DATABASE_VERSION_SETTINGS: Final = ("txndb.function_version", "txndb.stemmer_version")
+DATABASE_VERSION_SETTINGS: Final = (
+    "txndb.function_version",
+    "txndb.stemmer_version",
+    "txndb.unaccent_version",
+)
 
 
 class FunctionParameters:

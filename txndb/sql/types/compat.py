@@ -9,7 +9,7 @@ from typing import Final
 from txndb.primitives.datum import Datum
 
 UNCORRECTED: Final = ContextVar("uncorrected", default=False)
-"""Whether the running call belongs to a definition that was stored before `Since.CORRECTED_EXPRESSIONS`."""
+"""Whether the running call belongs to a definition that was stored before its function was corrected."""
 
 
 def call_uncorrected(function: Callable[..., Datum], *values: Datum) -> Datum:

@@ -56,6 +56,8 @@ class PostgresVersion(msgspec.Struct, frozen=True):
     """VACUUM and ANALYZE include a table's inheritance children, unless ONLY is given."""
     has_revised_stems: bool = False
     """A new database has PostgreSQL 18's stems in text search."""
+    has_revised_unaccent: bool = False
+    """In a new database, `unaccent` also replaces superscript and mathematical letters, and turns `1½` into `1 1/2`."""
     keeps_custom_settings: bool = False
     """A custom setting that the session has set or reset reads as the empty string afterwards, instead of being
     unknown.
@@ -136,6 +138,11 @@ class DatabaseVersions(msgspec.Struct, frozen=True):
     """It selects the results of built-in functions in stored definitions (`binder.scalar.revisions`)."""
     stemmer_version: int = POSTGRES_15.major
     """It selects the stems of text search."""
+    unaccent_version: int = POSTGRES_15.major
+    """It selects the rules of the extension unaccent. Before `Since.REVISED_UNACCENT`, it is always 15."""
 
     def __str__(self) -> str:
-        return f"FUNCTION_VERSION {self.function_version} STEMMER_VERSION {self.stemmer_version}"
+        options = f"FUNCTION_VERSION {self.function_version} STEMMER_VERSION {self.stemmer_version}"
+        if self.unaccent_version == self.stemmer_version:
+            return options
+        return f"{options} UNACCENT_VERSION {self.unaccent_version}"

@@ -1,7 +1,7 @@
 """The text of xml values, which are stored as they were written. Expat checks that they are well formed.
 
 Invariants:
-1. Nothing outside the value is read. An external entity stands for no text, and parameter entities are not expanded.
+1. Nothing outside the value is read. An external entity stands for no text.
 2. The expansion of entities is computed when they are declared, and refused before it happens if it is too large.
 3. The parser gets its input in pieces, between which other tasks run, and its memory counts against the node's budget.
 
@@ -12,18 +12,23 @@ from __future__ import annotations
 
 import re
 from collections import Counter
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import chain
-from typing import Final
+from typing import Final, TypeVar
 from xml.parsers import expat
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import PART_BYTES, Progress, pause
+from txndb.sql.types.compat import UNCORRECTED
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.encodings import convert_from
 from txndb.sql.types.representations import Representation, ValueKind
+from txndb.sql.types.xmlnames import NameEscapes, escapes_for
 from txndb.text.deferred_pattern import DeferredPattern
+
+R = TypeVar("R", bound="Reader")
 
 DEPTH_MAX: Final = 256
 MARKUP_BYTES_MAX: Final = 1024 * 1024
@@ -40,7 +45,7 @@ _DECLARATION: Final = DeferredPattern(
     re.ASCII,
 )
 _DOCTYPE: Final = DeferredPattern(r"(?>\s++|<!--.*?-->|<\?.*?\?>)*+<!DOCTYPE", re.ASCII | re.DOTALL)
-_REFERENCE: Final = DeferredPattern(r"&([^&;\s]*+)")
+_REFERENCE: Final = DeferredPattern(r"[&%][^&%;\s]*+")
 
 
 class MalformedError(Exception):
@@ -54,11 +59,13 @@ def _too_large(what: str) -> SqlError:
 class _Declarations:
     """Bounds the work that a document's DTD causes."""
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, *, with_parameters: bool) -> None:
         self._text = text
+        self._with_parameters = with_parameters
+        self.external_names: set[str] = set()
         self._count = 0
         self._entities: dict[str, tuple[int, Counter[str]]] = {}
-        """The length of each entity's own text, and the references in it."""
+        """The length of each entity's own text, and the references in it. Names begin with & or %."""
         self._uses: dict[str, int] = {}
 
     def count(self, *_declaration: object) -> None:
@@ -68,10 +75,13 @@ class _Declarations:
 
     def add_entity(self, name: str, is_parameter: bool, value: str | None, *_location: object) -> None:
         self.count()
-        if is_parameter or value is None:
+        if value is None and not is_parameter:
+            self.external_names.add(name)
+        if value is None or (is_parameter and not self._with_parameters):
             return
+        name = ("%" if is_parameter else "&") + name
         self._entities[name] = len(value) + 1, Counter(_REFERENCE.findall(value))
-        self._uses[name] = self._text.count(f"&{name};")
+        self._uses[name] = self._text.count(f"{name};")
         pause(len(self._text) // 1024)
         lengths: dict[str, int] = {}
         total = sum(max(uses, 1) * self._length(one, lengths, 0) for one, uses in self._uses.items())
@@ -93,8 +103,12 @@ class _Declarations:
 class Reader:
     """Checks one value. A subclass can also keep what it reads."""
 
+    expands_parameter_entities = False
+
     def __init__(self) -> None:
         self.progress = Progress()
+        self.external_names: set[str] = set()
+        """The general entities that are declared as external."""
         self._depth = 0
 
     def set_handlers(self, parser: expat.XMLParserType) -> None:
@@ -134,22 +148,46 @@ class Reader:
             parser.Parse(b"", True)
         except expat.ExpatError as error:
             raise MalformedError(f"line {error.lineno}: {expat.ErrorString(error.code)}") from None
+        finally:
+            parser.ExternalEntityRefHandler = None  # It may refer to the parser, which would be a cycle.
 
     def _new_parser(self, text: str) -> expat.XMLParserType:
         parser = expat.ParserCreate("utf-8")
         parser.specified_attributes = True
         if hasattr(parser, "SetReparseDeferralEnabled"):  # The position must be exact after each piece.
             parser.SetReparseDeferralEnabled(False)
-        declarations = _Declarations(text)
+        declarations = _Declarations(text, with_parameters=self.expands_parameter_entities)
+        self.external_names = declarations.external_names
         parser.EntityDeclHandler = declarations.add_entity
         parser.AttlistDeclHandler = declarations.count
         self.set_handlers(parser)
         return parser
 
 
+def read_with_all_names(
+    new_reader: Callable[[], R], text: str, *, is_document: bool
+) -> tuple[R, NameEscapes | None]:
+    """Read a value, and again with escapes if Expat may have refused a name. Return the reader and those escapes."""
+    reader = new_reader()
+    try:
+        reader.read(text, is_document=is_document)
+    except MalformedError:
+        escapes = escapes_for(text)
+        if escapes is None:
+            raise
+    else:
+        return reader, None
+    reader = new_reader()
+    reader.read(escapes.escape(text), is_document=is_document)
+    return reader, escapes
+
+
 def is_well_formed(text: str, is_document: bool) -> bool:
     with suppress(MalformedError):
-        Reader().read(text, is_document=is_document)
+        if UNCORRECTED.get():
+            Reader().read(text, is_document=is_document)
+        else:
+            read_with_all_names(Reader, text, is_document=is_document)
         return True
     return False
 
@@ -157,7 +195,7 @@ def is_well_formed(text: str, is_document: bool) -> bool:
 def checked(text: str, is_document: bool) -> str:
     """Return the text if it is well formed."""
     try:
-        Reader().read(text, is_document=is_document)
+        read_with_all_names(Reader, text, is_document=is_document)
     except MalformedError as error:
         if is_document:
             raise sql_error(

@@ -17,6 +17,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from txndb.releases.versions import Since
+from txndb.sql.binder.scalar.variables import Uncorrected, with_older_meaning
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import FunctionDesc
 from txndb.sql.parse import ast
@@ -25,6 +27,13 @@ from txndb.sql.plan.expr import Call, Const, Expr
 from txndb.sql.types.compat import call_uncorrected
 from txndb.sql.types.core import FLOAT4, FLOAT8, JSONPATH
 
+_XML_FUNCTIONS: Final = (
+    "xpath",
+    "xpath_exists",
+    "xml_is_well_formed",
+    "xml_is_well_formed_document",
+    "xml_is_well_formed_content",
+)
 _LAZY_QUANTIFIER: Final = re.compile(r"[*+?}]\?")
 _DECIMAL_POINT: Final = re.compile("[.Dd]")
 _SIGNED_PATH: Final = re.compile(r"(^|exists )\(*[-+]")
@@ -33,7 +42,10 @@ _SIGNED_PATH: Final = re.compile(r"(^|exists )\(*[-+]")
 def as_defined(st: BindContext, node: ast.Correctable, bound: Expr) -> Expr:
     """Return a bound call of a built-in, or its older form if `node` belongs to an older definition."""
     is_stored = node.is_uncorrected or st.resolver is not None
-    if is_stored and isinstance(bound, Call) and _may_differ(bound) and not st.corrects(node):
+    if not (is_stored and isinstance(bound, Call) and _may_differ(bound)):
+        return bound
+    since = Since.CORRECTED_XML if bound.name in _XML_FUNCTIONS else Since.CORRECTED_EXPRESSIONS
+    if not st.corrects(node, since):
         older = partial(call_uncorrected, bound.fn)
         return replace(bound, name=f"uncorrected {bound.name}", fn=older, source=None, operator=False)
     return bound
@@ -54,21 +66,21 @@ def with_row_between(query: ast.Query) -> ast.Query:
     )
 
 
-def uncorrected_in(function: FunctionDesc) -> tuple[type[ast.Correctable], ...]:
+def uncorrected_in(function: FunctionDesc) -> Uncorrected:
     """Return the kinds of expressions that were corrected after a routine's body was stored."""
     if not function.is_corrected:
         return (ast.Correctable,)
-    return () if function.has_row_between else (ast.Between,)
+    return () if function.has_corrections_of_22 else (ast.Between, *_XML_FUNCTIONS)
 
 
-def as_written_before(syntax: ast.Statement, kinds: tuple[type[ast.Correctable], ...]) -> ast.Statement:
+def as_written_before(syntax: ast.Statement, kinds: Uncorrected) -> ast.Statement:
     """Return a statement with the meaning that its text has in an older routine, whose `kinds` are uncorrected."""
-    return transform_tree(
-        syntax, lambda node: replace(node, is_uncorrected=True) if isinstance(node, kinds) else node
-    )
+    return transform_tree(syntax, partial(with_older_meaning, kinds))
 
 
 def _may_differ(call: Call) -> bool:
+    if call.name in _XML_FUNCTIONS:
+        return True
     if call.name == "to_char":
         return call.args[0].type.oid in (FLOAT4.oid, FLOAT8.oid) and _may_contain(
             call.args[1], _DECIMAL_POINT

@@ -97,13 +97,13 @@ async def store_routine(c: DdlContext, made: FunctionDesc, *, or_replace: bool) 
     """Store a routine under a new id, or under the id of the routine that it replaces."""
     old = _same_signature(c, made)
     if old is not None and old.body == made.body:  # The same body keeps its results.
-        made = replace(made, is_corrected=old.is_corrected, has_row_between=old.has_row_between)
+        made = replace(made, is_corrected=old.is_corrected, has_corrections_of_22=old.has_corrections_of_22)
     else:
         version = c.kv.version_in_use
         made = replace(
             made,
             is_corrected=version >= Since.CORRECTED_EXPRESSIONS,
-            has_row_between=version >= Since.ROW_BETWEEN,
+            has_corrections_of_22=version >= Since.ROW_BETWEEN,
         )
     if old is not None:
         if not or_replace:

@@ -29,7 +29,14 @@ def default_versions(postgres: PostgresVersion, cluster_version: int) -> Databas
     """Return the versions of a database that is created in a compatibility mode."""
     if cluster_version < Since.REVISED_FUNCTIONS:
         return DatabaseVersions()
-    return DatabaseVersions(function_version=postgres.major, stemmer_version=postgres.major)
+    versions = DatabaseVersions(function_version=postgres.major, stemmer_version=postgres.major)
+    return _with_unaccent_of_stems(versions, cluster_version)
+
+
+def _with_unaccent_of_stems(versions: DatabaseVersions, cluster_version: int) -> DatabaseVersions:
+    if cluster_version < Since.REVISED_UNACCENT:
+        return versions
+    return replace(versions, unaccent_version=versions.stemmer_version)
 
 
 def new_versions(c: DdlContext, template: DatabaseDesc | None, given: Mapping[str, str]) -> DatabaseVersions:
@@ -52,11 +59,18 @@ def changed_versions(c: DdlContext, database: DatabaseDesc, given: Mapping[str, 
 
 
 def _with_options(c: DdlContext, versions: DatabaseVersions, given: Mapping[str, str]) -> DatabaseVersions:
+    earlier = versions
     choices = [str(major) for major in BY_MAJOR]
     for name in sorted(VERSION_OPTIONS & given.keys()):
         if given[name] not in choices:
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"{name} must be {' or '.join(choices)}")
         versions = replace(versions, **{name: int(given[name])})
+    if versions.stemmer_version != earlier.stemmer_version and "unaccent_version" not in given:
+        versions = _with_unaccent_of_stems(versions, c.kv.version_in_use)
+    if versions.unaccent_version != DatabaseVersions().unaccent_version:
+        c.needs(
+            f"databases with UNACCENT_VERSION {versions.unaccent_version}", version=Since.REVISED_UNACCENT
+        )
     if versions != DatabaseVersions():
         c.needs(f"databases with {versions}", version=Since.REVISED_FUNCTIONS)
     return versions

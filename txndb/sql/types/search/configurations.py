@@ -117,11 +117,14 @@ class SearchObjects:
     configurations: Mapping[int, Configuration]
     dictionaries: Mapping[int, Dictionary]
     has_revised_stems: bool = False
+    has_revised_unaccent: bool = False
 
     def dictionary(self, oid: int) -> Dictionary:
         if (dictionary := DICTIONARIES.get(oid) or self.dictionaries.get(oid)) is None:
             raise sql_error(SqlState.UNDEFINED_OBJECT, f'text search dictionary "{oid}" does not exist')
-        return dictionary._replace(has_revised_stems=self.has_revised_stems)
+        return dictionary._replace(
+            has_revised_stems=self.has_revised_stems, has_revised_unaccent=self.has_revised_unaccent
+        )
 
     def configuration(self, oid: int) -> Configuration:
         if oid in NAMES["regconfig"]:

@@ -42,11 +42,12 @@ class Dictionary(NamedTuple):
     accepts: bool = True
     """For the template `simple`, whether it recognizes the words that are not stop words."""
     has_revised_stems: bool = False
+    has_revised_unaccent: bool = False
 
     def lexize(self, word: str) -> str | None:
         """Return a word's lexeme, "" for a stop word, or None if the dictionary does not recognize the word."""
         if self.template == "unaccent":
-            plain = remove_accents(word)
+            plain = remove_accents(word, is_revised=self.has_revised_unaccent)
             return None if plain == word else plain
         word = lower(word)
         if not word or (self.stop_words and word in _stop_words()[self.stop_words]):

@@ -6,8 +6,9 @@ attributes and then by its descendants. As in PostgreSQL, a CDATA section is a t
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from enum import Enum, auto
+from functools import partial
 from typing import Final
 from xml.parsers import expat
 
@@ -16,7 +17,9 @@ import msgspec
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import CACHED_LENGTH_MAX, converted, joined, paced, pause, text_cache
-from txndb.sql.types.xmltext import MalformedError, Reader
+from txndb.sql.types.compat import UNCORRECTED
+from txndb.sql.types.xmlnames import NameEscapes
+from txndb.sql.types.xmltext import MalformedError, Reader, read_with_all_names
 
 XML_NAMESPACE: Final = "http://www.w3.org/XML/1998/namespace"
 _NODE_BYTES: Final = 256
@@ -36,6 +39,8 @@ class NodeKind(Enum):
     CDATA = auto()
     COMMENT = auto()
     INSTRUCTION = auto()
+    REFERENCE = auto()
+    """A reference to an entity whose text is outside the value. Markup keeps it, but no path selects it."""
 
 
 TEXTS: Final = (NodeKind.TEXT, NodeKind.CDATA)
@@ -67,11 +72,17 @@ def escaped(text: str, escapes: dict[int, str] = _IN_RESULT) -> str:
 class Tree:
     """The nodes of a document. The root, which is the parent of the outermost element, has the index 0."""
 
-    def __init__(self, nodes: list[Node]) -> None:
+    def __init__(self, nodes: list[Node], *, has_references: bool) -> None:
         self.nodes = nodes
+        self._has_references = has_references
 
     def along(self, axis: str, at: int) -> Iterable[int]:
         """Return the nodes on an axis of the node `at`, the nearest first."""
+        if not self._has_references:
+            return self._along(axis, at)
+        return (one for one in self._along(axis, at) if self.nodes[one].kind is not NodeKind.REFERENCE)
+
+    def _along(self, axis: str, at: int) -> Iterable[int]:
         node = self.nodes[at]
         match axis:
             case "self":
@@ -155,6 +166,8 @@ class Tree:
                     yield f"<![CDATA[{node.value}]]>"
                 case NodeKind.COMMENT:
                     yield f"<!--{node.value}-->"
+                case NodeKind.REFERENCE:
+                    yield f"&{node.name};"
                 case NodeKind.INSTRUCTION:
                     yield f"<?{node.name} {node.value}?>" if node.value else f"<?{node.name}?>"
                 case _:
@@ -178,6 +191,8 @@ class _Builder(Reader):
         self._scopes: list[dict[str, int]] = []
         """For each open element, the indexes of its namespace declarations by their prefixes."""
         self._nodes_before_dtd = 0
+        self.has_references = False
+        self.expands_parameter_entities = not UNCORRECTED.get()
 
     def set_handlers(self, parser: expat.XMLParserType) -> None:
         super().set_handlers(parser)
@@ -189,6 +204,29 @@ class _Builder(Reader):
         parser.ProcessingInstructionHandler = lambda name, text: self._add(NodeKind.INSTRUCTION, name, text)
         parser.StartDoctypeDeclHandler = self._start_dtd
         parser.EndDoctypeDeclHandler = self._end_dtd
+        if self.expands_parameter_entities:
+            parser.SetParamEntityParsing(expat.XML_PARAM_ENTITY_PARSING_ALWAYS)
+            parser.SkippedEntityHandler = self._skip_entity
+            parser.ExternalEntityRefHandler = partial(
+                self._skip_external_entity, parser.ExternalEntityParserCreate
+            )
+
+    def _skip_entity(self, name: str, is_parameter: bool) -> None:
+        if is_parameter:  # Expat would ignore all later declarations.
+            raise MalformedError(f'The parameter entity "{name}" is not declared.')
+        self._add(NodeKind.REFERENCE, name, "")
+        self.has_references = True
+
+    def _skip_external_entity(
+        self, new_parser: Callable[[None], expat.XMLParserType], open_names: str | None, *_location: object
+    ) -> int:
+        """Treat an external entity as empty. `open_names` has the entities being expanded, or is None in a DTD."""
+        if open_names is None:
+            new_parser(None).Parse(b"", True)
+        else:
+            (name,) = self.external_names.intersection(open_names.split("\f"))
+            self._skip_entity(name, is_parameter=False)
+        return 1
 
     def _start_dtd(self, *_declaration: object) -> None:
         self._nodes_before_dtd = len(self.nodes)
@@ -257,15 +295,23 @@ class _Builder(Reader):
 
 
 def _build(text: str) -> Tree:
-    builder = _Builder()
     try:
-        builder.read(text, is_document=True)
+        builder, escapes = read_with_all_names(_Builder, text, is_document=True)
     except MalformedError as error:
         raise sql_error(
             SqlState.INVALID_XML_DOCUMENT, "could not parse XML document", detail=str(error)
         ) from None
     builder.nodes[0].end = len(builder.nodes)
-    return builder.progress.finish(Tree(builder.nodes))
+    if escapes is not None:
+        for node in paced(builder.nodes):
+            _unescape(node, escapes)
+    return builder.progress.finish(Tree(builder.nodes, has_references=builder.has_references))
+
+
+def _unescape(node: Node, escapes: NameEscapes) -> None:
+    node.name = escapes.unescape(node.name)
+    node.value = escapes.unescape(node.value)
+    node.uri = escapes.unescape(node.uri)
 
 
 _build_cached: Final = text_cache(4)(_build)
@@ -274,4 +320,5 @@ _build_cached: Final = text_cache(4)(_build)
 def tree_of(text: str) -> Tree:
     """Parse a document. The last small ones are kept, because a query often takes several values from each."""
     is_small = len(text) <= CACHED_LENGTH_MAX and "<!ENTITY" not in text
-    return _build_cached(text) if is_small else _build(text)
+    is_as_usual = not (UNCORRECTED.get() and "<!DOCTYPE" in text)
+    return _build_cached(text) if is_small and is_as_usual else _build(text)
