@@ -148,6 +148,7 @@ class _Candidates:
         self._stream: AsyncIterator[Rows] | None = None
         self._store: RowStore | None = None
         self._pending: deque[Row] = deque()
+        self._batch_bytes = 0
         self._chosen_count = 0
         """The number of rows that the present run of the plan has returned."""
         self._taken = execution.exec_context.new_key_set()
@@ -177,6 +178,7 @@ class _Candidates:
             if rows is None:
                 return False
             self._chosen_count += len(rows)
+            self._batch_bytes = rows_bytes(rows)
             if self._margin:
                 rows = [row for row in rows if self._locker.identity_of(row) not in self._taken]
             self._pending += rows
@@ -210,7 +212,7 @@ class _Candidates:
         self._stream = self._store.batches(PART_ROWS)
 
     def idle_bytes(self) -> int:
-        return rows_bytes(list(self._pending)) + (0 if self._store is None else self._store.shrink())
+        return self._batch_bytes + (0 if self._store is None else self._store.shrink())
 
     async def close(self) -> None:
         await close_stream(self._stream)
