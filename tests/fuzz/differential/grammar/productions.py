@@ -40,7 +40,8 @@ class Production:
     def places(self) -> Iterator[tuple[int, str]]:
         """Yield the index and the name of each part that takes an expression or a list of them."""
         for index, part in enumerate(self.parts):
-            if self.is_counted and part in (*EXPRESSIONS, EXPRESSION_LIST):
+            is_whole_operand = part == "primary" and self.symbol not in EXPRESSIONS
+            if self.is_counted and (part in (*EXPRESSIONS, EXPRESSION_LIST) or is_whole_operand):
                 yield index, f"{self.name}, part {index + 1}"
 
 

@@ -42,6 +42,7 @@ NEED_NOT_BE_READ: Final = {
     r"(SetDefault|SetNotNull)\.(column|origin) ALTER DOMAIN": "The parser fills it in for tables.",
     r"ColumnRef\.parts .*INSERT INTO \S+( AS \w+)?\([^)]*\[": "The column's name is also in Insert.columns.",
     r"Generated\.always .* AS \(": "The parser has checked that a generated column has it.",
+    r"RowExpr\.has_key_word (?!.*GROUP BY)": "ROW (a, b) and (a, b) differ only in GROUP BY.",
     r"FunctionRef\.lateral ": "A function in FROM is always lateral.",
     r"SubqueryRef\.lateral .*USING LATERAL": "Nothing precedes the source of MERGE.",
     r"CommonTable\.materialized .*MATERIALIZED \((INSERT|UPDATE|DELETE|MERGE)": "A change always runs once.",
@@ -55,6 +56,7 @@ NEED_NOT_BE_READ: Final = {
     r"Check\.no_inherit \w+ DOMAIN": _LENIENT,
 }
 """The reasons why a field may stay unread, by a pattern for the field's name followed by the statement."""
+_ONLY_REFUSES: Final = re.compile(r"\b_?(refuse|reject|must|check)_")
 _POSITIONS: Final = ("pos", "end", "column_positions")
 
 
@@ -107,8 +109,12 @@ def _set_fields(node: ast.Node) -> list[Field]:
 
 @cache
 def _names_in(code: CodeType) -> set[object]:
-    """Return the fields that a function names. The parser, and functions that visit all fields, name none."""
-    if "/parse/actions/" in code.co_filename:
+    """Return the fields whose reads count in a function.
+
+    A function that visits all fields names none. Nor does a field get any effect from the parser, or from a function
+    that can only refuse the statement.
+    """
+    if "/parse/actions/" in code.co_filename or _ONLY_REFUSES.search(code.co_qualname):
         return set()
     groups = (constant if isinstance(constant, tuple) else (constant,) for constant in code.co_consts)
     return {*code.co_names, *(name for group in groups for name in group)}

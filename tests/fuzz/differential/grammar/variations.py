@@ -105,7 +105,9 @@ class Variations:
             return Derivation(symbol, options[-1])
         if options and depth < DEPTH_MAX and (is_part_of_rule(symbol) or self.rng.random() < 0.3):
             return self.derivation(self.rng.choice(options), Derivation(""), depth + 1)
-        return self.rng.choice(fragments().get((production, index)) or fragments()[symbol])
+        if copies := fragments().get((production, index)) or fragments().get(symbol):
+            return self.rng.choice(copies)
+        raise LookupError(f"no example has the symbol {symbol}")
 
     def _node(self, statement: Derivation) -> tuple[Path, Derivation]:
         """Choose a symbol and then one of its nodes, so that the many nodes of expressions do not prevail."""

@@ -24,6 +24,7 @@ UPDATE u SET (a, b) = (b, a) WHERE id < 4 RETURNING WITH (old AS x, new AS y) x.
 UPDATE u SET (a, s) = (SELECT a, s FROM t WHERE t.id = u.id)
 UPDATE u SET (a) = ROW(1)
 UPDATE t SET r[1] = a, c.y = s, j['x'] = '2' WHERE id = 1
+UPDATE t SET (r[1], r[2], c.x) = (a, 1, 2) WHERE id < 3
 UPDATE t SET r[1:2] = ARRAY[a, 1] WHERE id < 3
 UPDATE u x SET a = t.a FROM t WHERE t.id = x.id RETURNING x.id, t.b
 UPDATE q SET id = id + 2 WHERE a < 3
