@@ -28,6 +28,13 @@ from txndb.errors.sqlstate import SqlState
 Load = Callable[[bytes], Any]
 
 
+def _json(data: bytes | str) -> object:
+    try:
+        return json.loads(data)
+    except ValueError:  # `int` refuses a text of more than 4,300 digits.
+        return json.loads(data, parse_int=lambda digits: int(Decimal(digits)))
+
+
 def _load_bytes(raw: bytes) -> bytes:
     if raw[:2] != b"\\x":
         raise DataError(f"bytea output is not hexadecimal: {raw[:20]!r}")
@@ -160,8 +167,8 @@ _LOADERS: Final[dict[int, Load]] = {
     1186: _load_interval,
     1700: lambda raw: Decimal(raw.decode()),
     2950: lambda raw: UUID(raw.decode()),
-    114: json.loads,
-    3802: json.loads,
+    114: _json,
+    3802: _json,
     869: _load_inet,
     650: lambda raw: ipaddress.ip_network(raw.decode()),
     **dict.fromkeys((18, 19, 25, 1042, 1043), bytes.decode),

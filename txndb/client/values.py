@@ -32,7 +32,7 @@ def _int(value: int) -> Adapted:
         return 23, b"%d" % value
     if -0x8000000000000000 <= value <= 0x7FFFFFFFFFFFFFFF:
         return 20, b"%d" % value
-    return 1700, str(value).encode()
+    return 1700, str(Decimal(value)).encode()  # `str` refuses an integer of more than 4,300 digits.
 
 
 def text_bytes(text: str) -> bytes:

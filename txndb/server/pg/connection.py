@@ -88,6 +88,8 @@ MESSAGE_BYTES_PER_TURN: Final = 4 * 1024 * 1024
 MESSAGES_PER_TURN: Final = 8
 """A connection yields to the node's other work after this many messages, because a pipeline may have thousands."""
 
+_TOO_MANY_DIGITS: Final = "for integer string conversion"
+"""Python raises a plain ValueError with these words for an integer of more than 4,300 digits."""
 _INTERNAL_ERROR: Final = "internal error; the node's log has the details"
 
 log = logging.getLogger(__name__)
@@ -323,6 +325,8 @@ class PgConnection:
         sent = error if isinstance(error, TxndbError) else InternalError(_INTERNAL_ERROR)
         if isinstance(error, RecursionError):
             sent = LimitError("statement is nested too deeply")
+        elif isinstance(error, ValueError) and _TOO_MANY_DIGITS in str(error):
+            sent = sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "a number has too many digits")
         elif isinstance(error, MemoryError):
             sent = sql_error(SqlState.OUT_OF_MEMORY, "out of memory")
         elif isinstance(error, UnavailableError) and (cause := self._server.quorum_error()) is not None:

@@ -328,6 +328,12 @@ def _number(sql: str, text: str, start: int, end: int) -> Token:
     return Token("NUMERIC", text, start, end)
 
 
+def capped_integer(digits: str) -> int:
+    """Return the value of an INTEGER token, or 2**64 if it is larger. `int` refuses a text of thousands of digits."""
+    significant = digits.lstrip("0") or "0"
+    return int(significant) if len(significant) <= 19 else 2**64
+
+
 def _parameter(sql: str, digits: str, start: int, end: int) -> Token:
     junk = _LETTER_RE.match(sql, end)
     if junk is not None:

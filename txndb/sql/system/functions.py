@@ -255,7 +255,8 @@ def _serial_sequence(context: CatalogContext, table_name: str, column_name: str)
 
 
 def _text_itself(env: EvalContext, expression: str, relation: int, pretty: bool = False) -> str | None:
-    if expression.startswith(BOUND_OF) and (oid := expression.removeprefix(BOUND_OF)).isdecimal():
+    oid = expression.removeprefix(BOUND_OF)
+    if expression.startswith(BOUND_OF) and re.fullmatch("[0-9]{1,10}", oid):
         return bound_definition(env, int(oid))
     match = re.fullmatch(r"\{([A-Z]+) (\d{1,10}) (\d{1,10})\}", expression)
     owner = match and by_oid(session_of(env), int(match[2]))

@@ -12,7 +12,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, unsupported
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.ast.objects import ChangeStatistics, CreateStatistics
-from txndb.sql.parse.tokens import Token
+from txndb.sql.parse.tokens import Token, capped_integer
 
 create_enum = NodeBuilder(ast.CreateEnum, "name labels", labels=())
 rename_enum_value = NodeBuilder(ast.AlterEnum, "name old value")
@@ -122,18 +122,20 @@ def sequence_definition(ctx: ParseContext, pos: int, options: list[dict[str, Any
 
 
 def whole_number(ctx: ParseContext, pos: int, token: Token) -> int:
-    value = int(token.value)
-    if value >= 2**63:
-        raise sql_error(
-            SqlState.NUMERIC_VALUE_OUT_OF_RANGE,
-            f'value "{token.value}" is out of range for type bigint',
-            position=pos,
-        )
-    return value
+    return _bigint(capped_integer(token.value), token.value, pos)
 
 
 def whole_signed(ctx: ParseContext, pos: int, sign: Token, token: Token) -> int:
-    return -int(token.value) if sign.kind == "MINUS" else whole_number(ctx, pos, token)
+    if sign.kind == "MINUS":
+        return _bigint(-capped_integer(token.value), f"-{token.value}", pos)
+    return whole_number(ctx, pos, token)
+
+
+def _bigint(value: int, text: str, pos: int) -> int:
+    if not -(2**63) <= value < 2**63:
+        message = f'value "{text}" is out of range for type bigint'
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, message, position=pos)
+    return value
 
 
 def sequence_type(ctx: ParseContext, pos: int, type_: ast.TypeName) -> dict[str, Any]:
@@ -169,11 +171,11 @@ def rename_database(ctx: ParseContext, pos: int, name: str, new: str) -> ast.Ren
 
 
 def large_object_oid(ctx: ParseContext, pos: int, number: Token) -> ast.Name:
-    if int(number.value) >= 2**32:
+    if capped_integer(number.value) >= 2**32:
         raise sql_error(
             SqlState.NUMERIC_VALUE_OUT_OF_RANGE, f'value "{number.value}" is out of range for type oid'
         )
-    return ast.Name((str(int(number.value)),), pos=pos)
+    return ast.Name((str(capped_integer(number.value)),), pos=pos)
 
 
 def comment_constraint(

@@ -12,7 +12,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, unsupported
 from txndb.sql.parse.actions.tables import TableOption, column_def, create_table
 from txndb.sql.parse.ast.partitions import ForValues, PartitionBy
-from txndb.sql.parse.tokens import Token
+from txndb.sql.parse.tokens import Token, capped_integer
 
 values_default = NodeBuilder(ForValues, strategy="")
 values_list = NodeBuilder(ForValues, "values", strategy="list")
@@ -67,9 +67,9 @@ def option_partition(
 
 
 def hash_option(ctx: ParseContext, pos: int, name: str, number: Token) -> tuple[str, int]:
-    if int(number.value) >= 2**31:
+    if capped_integer(number.value) >= 2**31:
         raise ctx.fail(number.start + 1)
-    return name, int(number.value)
+    return name, capped_integer(number.value)
 
 
 def values_hash(ctx: ParseContext, pos: int, options: list[tuple[str, int]]) -> ForValues:

@@ -10,7 +10,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast, precedence
 from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.ast.kinds import ObjectKind
-from txndb.sql.parse.tokens import Token
+from txndb.sql.parse.tokens import Token, capped_integer
 
 
 def list_first(ctx: ParseContext, pos: int, item: Any) -> list[Any]:
@@ -60,7 +60,7 @@ def pair(ctx: ParseContext, pos: int, first: Any, second: Any) -> tuple[Any, Any
 
 
 def integer_value(ctx: ParseContext, pos: int, item: Token) -> int:
-    value = int(item.value) if len(item.value) <= 19 else 2**63
+    value = capped_integer(item.value)
     if value >= 2**31:
         raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "integer out of range", position=pos)
     return value

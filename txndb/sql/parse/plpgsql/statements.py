@@ -17,6 +17,7 @@ from txndb.sql.parse.plpgsql.conditions import codes_of
 from txndb.sql.parse.plpgsql.declarations import read_declarations, read_open, read_query
 from txndb.sql.parse.plpgsql.reader import TokenStream
 from txndb.sql.parse.plpgsql.simple import SIMPLE_STATEMENTS, read_assignment, read_condition, read_sql
+from txndb.sql.parse.tokens import capped_integer
 
 _ENDS: Final = ("end", "else", "elsif", "elseif", "when", "exception")
 _OPERAND: Final = " case"
@@ -194,7 +195,7 @@ class _Statements:
             made = self._for(label)
         elif word == "foreach":
             places = r.read_list(r.place)
-            dimensions = int(r.value("INTEGER")) if r.take("slice") else 0
+            dimensions = capped_integer(r.value("INTEGER")) if r.take("slice") else 0
             r.expect("in", "array")
             made = pl.For(label, places, pl.Elements(r.expression("loop"), dimensions), ())
         else:

@@ -32,8 +32,8 @@ _HOURS: Final = re.compile(r"\s*[+-]?(\d+(\.\d*)?|\.\d+)\s*\Z", re.ASCII)
 
 def _normalize_zone(value: str) -> str:
     if _HOURS.match(value):  # a number means hours east, unlike the offset in a zone's name
-        seconds = round(float(value) * 3600)
-        if abs(seconds) <= 168 * 3600:
+        hours = float(value)
+        if abs(hours) < 169 and abs(seconds := round(hours * 3600)) <= 168 * 3600:
             return fixed_zone(seconds).name
     return session_zone(value).name
 
