@@ -52,7 +52,12 @@ from txndb.sql.binder.scalar.row_keys import bind_row_key
 from txndb.sql.binder.scalar.row_subqueries import RowQuery, equality_key
 from txndb.sql.binder.scalar.spelling import column_hint
 from txndb.sql.binder.scalar.srf import call_of
-from txndb.sql.binder.scalar.subqueries import guard_subqueries, outer_aggregate, with_applies
+from txndb.sql.binder.scalar.subqueries import (
+    belongs_to_outer_query,
+    guard_subqueries,
+    outer_aggregate,
+    with_applies,
+)
 from txndb.sql.binder.scalar.subscripts import bind_access, root_of, with_part
 from txndb.sql.binder.scalar.user_aggregates import as_aggregate
 from txndb.sql.binder.scalar.void_params import without_void_params
@@ -175,6 +180,8 @@ class ExprBinder:
         self.sets_allowed = False
         """Whether a call may return a set."""
         self._inside_aggregate = False
+        self._owns_aggregates = False
+        """Whether the aggregates that are being bound belong to this query, whatever columns they read."""
         self._inside_window = False
 
     @property
@@ -822,9 +829,7 @@ class ExprBinder:
         if node.within:
             self.direct += [self.bind(arg) for arg in node.args]
         if node.within and node.over is None and name in HYPOTHETICAL:
-            if any(isinstance(key, ast.PatternSortKey) for key in node.within):
-                self.st.check_storable("USING with a pattern operator", Since.PATTERN_ORDER)
-            return self.bind(as_counts(node))
+            return self._hypothetical(node)
         if node.within and name not in (*ORDERED_SETS, *HYPOTHETICAL):
             args = [self.bind(arg) for arg in (*node.args, *(key.expr for key in node.within))]
             if fns.is_aggregate(name):
@@ -958,8 +963,27 @@ class ExprBinder:
     def _probe(self) -> ExprBinder:
         return ExprBinder(self.st, self.scope, self.bind_query)
 
+    def _hypothetical(self, node: ast.FunctionCall) -> Expr:
+        """Bind a hypothetical-set aggregate. Its direct arguments do not decide to which query it belongs."""
+        if any(isinstance(key, ast.PatternSortKey) for key in node.within):
+            self.st.check_storable("USING with a pattern operator", Since.PATTERN_ORDER)
+        counts = as_counts(node)
+        for key, value in zip(node.within, node.args, strict=True):
+            if isinstance(key.expr, ast.Param):
+                self.bind(
+                    ast.IsDistinct(key.expr, value, pos=value.pos)
+                )  # This gives the parameter its type.
+        self._owns_aggregates = not belongs_to_outer_query(self.scope, node, self._probe)
+        try:
+            return self.bind(counts)
+        finally:
+            self._owns_aggregates = False
+
     def _aggregate(self, node: ast.FunctionCall) -> Expr:
-        if (outer := outer_aggregate(self.scope, node, self._probe)) is not None:
+        if (
+            not self._owns_aggregates
+            and (outer := outer_aggregate(self.scope, node, self._probe)) is not None
+        ):
             return outer
         if self._inside_aggregate:
             raise sql_error(

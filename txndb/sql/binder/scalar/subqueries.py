@@ -138,8 +138,7 @@ def outer_aggregate(
     if scope.parent is None or (node.star and node.filter is None):
         return None
     probe = new_binder()
-    parts = [*(() if node.within else node.args), *(key.expr for key in (*node.within, *node.order_by))]
-    below = _innermost_read(probe, [*parts, node.filter] if node.filter is not None else parts)
+    below = _innermost_read(probe, _aggregated_parts(node))
     if below is None:
         return None
     if below.host is None:
@@ -150,6 +149,18 @@ def outer_aggregate(
     below.host.for_subqueries[column] = value
     below.host.positions[column.id] = node.pos
     return below.outer_param(probe.st, column)
+
+
+def belongs_to_outer_query(
+    scope: Scope, node: ast.FunctionCall, new_binder: Callable[[], BindsExprs]
+) -> bool:
+    """Whether an aggregate reads only columns of enclosing queries."""
+    return scope.parent is not None and _innermost_read(new_binder(), _aggregated_parts(node)) is not None
+
+
+def _aggregated_parts(node: ast.FunctionCall) -> list[ast.Expr]:
+    parts = [*(() if node.within else node.args), *(key.expr for key in (*node.within, *node.order_by))]
+    return parts if node.filter is None else [*parts, node.filter]
 
 
 def _innermost_read(probe: BindsExprs, parts: list[ast.Expr]) -> Scope | None:
