@@ -20,6 +20,10 @@ _PATTERNS: Final = {
         r"|(42804 .*WHERE must be type boolean|22P02 .*type boolean).*ON CONFLICT \(.*\) WHERE .* DO "
     ),
     "a path that PostgreSQL does not need is invalid": r"42601 instead of success: .* of jsonpath input",
+    "a CTE gives a parameter its type only at its first reference": (
+        r"(42\w+ instead of success|other column types): .*WITH .* AS .*"
+        r"(?<!CAST \()(?P<parameter>\$\d+)\b.*(?P=parameter)\b"
+    ),
     "ALTER INDEX has only the actions for indexes": r"42601 instead of success: .*ALTER INDEX",
     "the key words of PostgreSQL 16 to 18 are not quoted": (
         r"other rows: .*(TABLE|TO|INDEX|EXISTS) (json_\w+|merge_action)"
