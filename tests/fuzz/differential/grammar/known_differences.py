@@ -20,9 +20,9 @@ _PATTERNS: Final = {
         r"|(42804 .*WHERE must be type boolean|22P02 .*type boolean).*ON CONFLICT \(.*\) WHERE .* DO "
     ),
     "a path that PostgreSQL does not need is invalid": r"42601 instead of success: .* of jsonpath input",
-    "a CTE gives a parameter its type only at its first reference": (
-        r"(42\w+ instead of success|other column types): .*WITH .* AS .*"
-        r"(?<!CAST \()(?P<parameter>\$\d+)\b.*(?P=parameter)\b"
+    "another use of a repeated parameter decides its type": (
+        r"(42\w+ instead of success|other column types): .*(WITH .* AS|UPDATE(?=.*RETURNING)) .*"
+        r"(?P<parameter>\$\d+)\b.*(?P=parameter)\b"
     ),
     "ALTER INDEX has only the actions for indexes": r"42601 instead of success: .*ALTER INDEX",
     "the key words of PostgreSQL 16 to 18 are not quoted": (

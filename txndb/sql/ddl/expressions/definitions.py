@@ -25,7 +25,7 @@ from txndb.sql.binder.query.from_clause import check_unreferenced_ctes, make_sca
 from txndb.sql.binder.query.policies import policy_binder
 from txndb.sql.binder.query.queries import QueryBinder
 from txndb.sql.binder.query.virtual_columns import expand_virtual_columns
-from txndb.sql.binder.scalar.coerce import coerce
+from txndb.sql.binder.scalar.coerce import coerce, resolve_type_name
 from txndb.sql.binder.scalar.domains import base_type, bind_check
 from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows
 from txndb.sql.binder.scope import BindContext, Scope
@@ -149,11 +149,10 @@ def define_default(st: BindContext, column: ColumnDesc, expr: ast.Expr) -> Defin
 def define_new_default(st: BindContext, column: ColumnDesc, expr: ast.Expr) -> Definition | None:
     """Define a default that a statement declares. As in PostgreSQL, a plain NULL is the same as no default."""
     definition = define_default(st, column, expr)
-    constant = expr.arg if isinstance(expr, ast.Cast) else expr
-    if isinstance(constant, ast.Literal) and constant.value is None and not column.domain_id:
-        if column.typmod < 0 and isinstance(bind_default(st, column, expr), Const):
-            return None
-    return definition
+    while isinstance(expr, ast.Cast) and resolve_type_name(st, expr.type) == type_by_oid(column.type_oid):
+        expr = expr.arg
+    is_null = isinstance(expr, ast.Literal) and expr.value is None
+    return None if is_null and column.typmod < 0 and not column.domain_id else definition
 
 
 def define_argument_default(st: BindContext, argument: ArgumentDesc, expr: ast.Expr) -> Definition:
