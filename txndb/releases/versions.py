@@ -267,6 +267,8 @@ class Since:
     """Indexes, generated columns and partition keys may use simple SQL functions that are not marked IMMUTABLE."""
     ROW_BETWEEN: Final = 22
     """BETWEEN compares row constructors field by field in stored definitions too (`binder.scalar.compat`)."""
+    NESTED_NULL_TESTS: Final = 22
+    """IS NULL on a row constructor does not look into nested constructors, in stored definitions too."""
     ROW_KEYS_AND_PARTS: Final = 22
     """Stored definitions may have `ROW(…)` as one key of a grouping set, and parts of columns in `SET (…) = …`."""
     CORRECTED_XML: Final = 22

@@ -331,3 +331,36 @@ def test_older_between_on_rows_keeps_its_stored_results_but_is_corrected_in_view
         assert await rows(session, "INSPECT TABLE older") == []
 
     run_async(run())
+
+
+def test_older_definition_goes_on_testing_the_fields_of_nested_rows() -> None:
+    known = "((a, b), 1) IS NOT NULL"
+
+    async def run() -> None:
+        database = Database(version=Since.NESTED_NULL_TESTS - 1)
+        session = await database.session()
+        for sql in (
+            f"CREATE FUNCTION f(a int, b int) RETURNS bool IMMUTABLE LANGUAGE sql AS $$ SELECT {known} $$",
+            f"CREATE TABLE older (a int, b int, g bool GENERATED ALWAYS AS ({known}) STORED)",
+            f"CREATE INDEX ON older (a) WHERE {known}",
+            "CREATE INDEX ON older (f(a, b))",
+            f"CREATE VIEW v AS SELECT {known} FROM older",
+            "INSERT INTO older VALUES (1, NULL)",
+        ):
+            await session.execute(sql)
+        await database.upgrade(Since.NESTED_NULL_TESTS)
+        for sql in (
+            f"CREATE TABLE newer (a int, b int, g bool GENERATED ALWAYS AS ({known}) STORED)",
+            "INSERT INTO newer VALUES (1, NULL)",
+            "UPDATE older SET a = 1",
+            "SET enable_seqscan = off",
+        ):
+            await session.execute(sql)
+        assert await rows(session, "SELECT older.g, f(1, NULL), newer.g FROM older, newer") == [
+            (False, False, True)
+        ]
+        assert await rows(session, f"SELECT a FROM older WHERE a = 1 AND {known}") == [(1,)]
+        assert await rows(session, "TABLE v") == [(True,)]
+        assert await rows(session, "INSPECT TABLE older") == []
+
+    run_async(run())

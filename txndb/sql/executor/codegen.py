@@ -428,9 +428,6 @@ class Codegen:
         # expression.
         word = "is not" if expr.negated else "is"
         constant = {"NULL": "None", "UNKNOWN": "None", "TRUE": "True", "FALSE": "False"}[expr.test]
-        if expr.test == "NULL" and expr.arg.type.oid == RECORD.oid and isinstance(expr.arg, MakeArray):
-            tests = [f"({self.temp()} := {self.value(i)}) {word} None" for i in expr.arg.items]
-            return f"({' and '.join(tests) or 'True'})"
         return f"(({self.temp()} := {self.value(expr.arg)}) {word} {constant})"
 
     def _is_distinct(self, expr: IsDistinct) -> str:

@@ -19,7 +19,7 @@ _PATTERNS: Final = {
         r"(42804 .*JOIN/ON must be type boolean|22P02 .*type boolean).*MERGE INTO"
         r"|(42804 .*WHERE must be type boolean|22P02 .*type boolean).*ON CONFLICT \(.*\) WHERE .* DO "
     ),
-    "a path that PostgreSQL does not need is invalid": r"42601 instead of success: .* of jsonpath input",
+    "a path that PostgreSQL does not need is invalid": r"\w+ instead of success: [^;]*?(jsonpath input|type jsonpath)",
     "another use of a repeated parameter decides its type": (
         r"(42\w+ instead of success|other column types): .*(WITH .* AS|UPDATE(?=.*RETURNING)) .*"
         r"(?P<parameter>\$\d+)\b.*(?P=parameter)\b"

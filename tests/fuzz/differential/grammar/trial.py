@@ -20,7 +20,12 @@ from tests.fuzz.differential.grammar.known_differences import known_difference
 from tests.fuzz.differential.grammar.operands import Kind
 from tests.fuzz.differential.grammar.probes import Probes
 from tests.fuzz.differential.grammar.tables import Tables
-from tests.fuzz.differential.grammar.unspecified import fails_on_its_own, other_replies, returns_equal_numbers
+from tests.fuzz.differential.grammar.unspecified import (
+    compares_nested_rows,
+    fails_on_its_own,
+    other_replies,
+    returns_equal_numbers,
+)
 from tests.fuzz.differential.grammar.variations import Variations
 from tests.fuzz.differential.servers import EXCLUDED, NOT_IN_BLOCK, SAME, Reply, Servers, Verdict, compare
 from tests.fuzz.differential.tree import Statement, sql
@@ -247,7 +252,7 @@ class GrammarTrial(Trial):
         last = script[-1]
         if compare(replace(last, ordered=False), verdict.expected, verdict.actual).differs:
             last = replace(last, ordered=False)
-        if returns_equal_numbers(script, verdict):
+        if returns_equal_numbers(script, verdict) or compares_nested_rows(case, verdict):
             return True
         if fails_on_its_own(self.servers.postgres, case, verdict.actual.error or verdict.expected.error):
             return True

@@ -41,6 +41,20 @@ def other_replies(
         yield from _reply(postgres, tables.reload(rng) + settings, script)
 
 
+def compares_nested_rows(case: Case, verdict: Verdict) -> bool:
+    """Whether txndb cannot compare two nested rows, which PostgreSQL has not needed to compare."""
+    rows = (node for statement in case.derivations for _, node in statement.find("primary") if _is_row(node))
+    is_nested = any(_is_row(inner) for row in rows for path, inner in row.find("primary") if path)
+    return is_nested and verdict.actual.message.startswith(
+        ("cannot compare dissimilar", "could not identify")
+    )
+
+
+def _is_row(primary: Derivation) -> bool:
+    symbols = [child.symbol for child in primary.children]
+    return symbols[0] == "ROW" or "COMMA" in symbols
+
+
 def returns_equal_numbers(script: Sequence[Statement], verdict: Verdict) -> bool:
     """Whether the rows differ only in trailing zeros, where a statement chooses among equal values."""
     expected, actual = (

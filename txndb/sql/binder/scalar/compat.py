@@ -34,6 +34,7 @@ _XML_FUNCTIONS: Final = (
     "xml_is_well_formed_document",
     "xml_is_well_formed_content",
 )
+_ROW_TESTS: Final = (ast.Between, ast.IsTest)
 _LAZY_QUANTIFIER: Final = re.compile(r"[*+?}]\?")
 _DECIMAL_POINT: Final = re.compile("[.Dd]")
 _SIGNED_PATH: Final = re.compile(r"(^|exists )\(*[-+]")
@@ -59,10 +60,10 @@ def as_written_now(syntax: ast.Expr) -> ast.Expr:
     )
 
 
-def with_row_between(query: ast.Query) -> ast.Query:
-    """Correct BETWEEN in the query of an older view, whose results are not stored anywhere."""
+def with_corrected_row_tests(query: ast.Query) -> ast.Query:
+    """Correct BETWEEN and IS NULL on rows in the query of an older view, whose results are not stored anywhere."""
     return transform_tree(
-        query, lambda node: replace(node, is_uncorrected=False) if isinstance(node, ast.Between) else node
+        query, lambda node: replace(node, is_uncorrected=False) if isinstance(node, _ROW_TESTS) else node
     )
 
 
@@ -70,7 +71,7 @@ def uncorrected_in(function: FunctionDesc) -> Uncorrected:
     """Return the kinds of expressions that were corrected after a routine's body was stored."""
     if not function.is_corrected:
         return (ast.Correctable,)
-    return () if function.has_corrections_of_22 else (ast.Between, *_XML_FUNCTIONS)
+    return () if function.has_corrections_of_22 else (*_ROW_TESTS, *_XML_FUNCTIONS)
 
 
 def as_written_before(syntax: ast.Statement, kinds: Uncorrected) -> ast.Statement:

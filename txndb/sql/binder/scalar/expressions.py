@@ -43,7 +43,13 @@ from txndb.sql.binder.scalar.collations import (
 )
 from txndb.sql.binder.scalar.compat import as_defined
 from txndb.sql.binder.scalar.domains import constrained, domain_of, find_domain, meets
-from txndb.sql.binder.scalar.fields import all_fields, named_field, row_null_test, type_of_row
+from txndb.sql.binder.scalar.fields import (
+    all_fields,
+    field_null_test,
+    named_field,
+    row_null_test,
+    type_of_row,
+)
 from txndb.sql.binder.scalar.functions import by_position
 from txndb.sql.binder.scalar.hypothetical import HYPOTHETICAL, as_counts
 from txndb.sql.binder.scalar.inline_subqueries import inlined
@@ -486,7 +492,7 @@ class ExprBinder:
             arg = self.bind_condition(node.arg, f"IS {'NOT ' if node.negated else ''}{node.test}")
             return IsTest(BOOL, arg, node.test, node.negated)
         if isinstance(node.arg, ast.RowExpr) and node.arg.items:
-            parts = tuple(IsTest(BOOL, value, "NULL", node.negated) for value in self.values_of(node.arg))
+            parts = tuple(field_null_test(self.st, node, value) for value in self.values_of(node.arg))
             return And(BOOL, parts) if len(parts) > 1 else parts[0] if parts else Const(BOOL, True)
         bound = self.bind(node.arg)
         fields = row_fields(bound) if isinstance(node.arg, ast.ColumnRef | ast.Star) else ()

@@ -12,12 +12,14 @@ from operator import itemgetter
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
+from txndb.releases.versions import Since
 from txndb.sql.binder.scope import BindContext, ScopeColumn
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.rowtypes import fields_of, row_type_of
+from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Case, Col, Const, Expr, IsTest, Let, MakeArray, Operand
 from txndb.sql.plan.logical import Logical, Project
-from txndb.sql.types.core import BOOL, SqlType, row_type
+from txndb.sql.types.core import BOOL, RECORD, SqlType, row_type
 from txndb.sql.types.nested.records import Record
 from txndb.sql.types.representations import ValueKind
 
@@ -87,6 +89,17 @@ def row_null_test(row: Expr, negated: bool) -> Expr:
     """Bind `row IS [NOT] NULL`. Both tests are false for a row in which only some fields are NULL."""
     name, test = ("row is not null", _none_null) if negated else ("row is null", _all_null)
     return Call(BOOL, name, (row,), test, None, False)
+
+
+def field_null_test(st: BindContext, node: ast.IsTest, field: Expr) -> Expr:
+    """Bind IS [NOT] NULL for one field of a row constructor. A field that is itself a constructor is never NULL.
+
+    An older definition tests the fields of such a field instead (`compat`).
+    """
+    is_constructor = isinstance(field, MakeArray) and field.type.oid == RECORD.oid
+    if is_constructor and not st.corrects(node, Since.NESTED_NULL_TESTS):
+        return row_null_test(field, node.negated)
+    return IsTest(BOOL, field, "NULL", node.negated)
 
 
 def type_of_row(st: BindContext, columns: Sequence[ScopeColumn]) -> SqlType:

@@ -204,7 +204,7 @@ class Not(Expr, frozen=True, eq=False):
     arg: Expr
 
 
-class IsTest(Expr, frozen=True, eq=False):
+class IsTest(Correctable, frozen=True, eq=False):
     """`arg IS [NOT] test`; also ISNULL and NOTNULL."""
 
     arg: Expr
