@@ -479,7 +479,8 @@ def access_paths(context: PlanContext, scan: Scan) -> AccessPaths:
         map(late_constants, (*scan.filters, *dict(scan.expressions).values()))
     ):
         return paths
-    return AccessPaths(context, respelled(scan, context))
+    decided = respelled(scan, context)
+    return paths if decided is scan else AccessPaths(context, decided)
 
 
 class PathsByScan(dict[Scan, AccessPaths]):

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -20,6 +21,9 @@ from txndb.sql.optimizer.values import Decision
 from txndb.sql.plan.canonical import canonical, late_constants, outline
 from txndb.sql.plan.expr import Col, Expr, IsTest, columns_of, conjuncts, walk
 from txndb.sql.plan.logical import Scan
+
+LATE_CONSTANTS_MAX: Final = 256
+"""A longer list of parameters is not compared with an index, because every execution would have to repeat that."""
 
 WithValues = Callable[[Expr], Expr]
 
@@ -98,11 +102,12 @@ def _compare(
     context: PlanContext | None,
 ) -> int:
     """Return the result of a comparison, or 0 if it needs values that this plan cannot have."""
-    if not (late_constants(given) or late_constants(indexed)):
+    constant_count = len(late_constants(given)) + len(late_constants(indexed))
+    if not constant_count:
         return comparison(given, indexed, lambda expr: expr)
     if context is None or context.settings.plan_cache_mode == "force_generic_plan":
         return 0
-    if not outline(canonical(given)) <= outline(canonical(indexed)):
+    if constant_count > LATE_CONSTANTS_MAX or not outline(canonical(given)) <= outline(canonical(indexed)):
         return 0
     context.has_choices = True
     decision = Decision((comparison, given, indexed), (given, indexed), partial(comparison, given, indexed))

@@ -22,6 +22,7 @@ _NAME_PART: Final = DeferredPattern("[\u0300-\u036f\u203f\u2040]")
 """The characters that may be in a name, but not at its start."""
 _MARKERS: Final = range(0x9F80, 0x9F8A)
 """Rare ideographs, with which Expat lets a name start."""
+_ESCAPE: Final = DeferredPattern("(?:\\.([\u9f80-\u9f89])_|([\u9f80-\u9f89]))([0-9a-f]{5})")
 
 
 def _is_accepted(name: str) -> bool:
@@ -37,7 +38,6 @@ class NameEscapes(dict[int, str]):
     def __init__(self, marker: str) -> None:
         super().__init__()
         self._marker = marker
-        self._escape = re.compile(rf"(?:\.{marker}_|{marker})([0-9a-f]{{5}})")
 
     def __missing__(self, code: int) -> str:
         pause()
@@ -55,12 +55,11 @@ class NameEscapes(dict[int, str]):
         return text[:start] + converted(lambda piece: piece.translate(self), text[start:])
 
     def unescape(self, text: str) -> str:
-        return self._escape.sub(_escaped_character, text) if self._marker in text else text
+        return _ESCAPE.sub(self._character, text) if self._marker in text else text
 
-
-def _escaped_character(escape: re.Match[str]) -> str:
-    pause()
-    return chr(int(escape[1], 16))
+    def _character(self, escape: re.Match[str]) -> str:
+        pause()
+        return chr(int(escape[3], 16)) if self._marker in escape.group(1, 2) else escape[0]
 
 
 def escapes_for(text: str) -> NameEscapes | None:

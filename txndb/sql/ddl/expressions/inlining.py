@@ -69,7 +69,7 @@ def _bind_body(outer: BindContext, function: FunctionDesc) -> Expr | None:
     statements = restore(outer.catalog, function.sql_body) if function.sql_body else parse(function.body)
     if len(statements) != 1 or not isinstance(statements[0], ast.Query) or statements[0].with_:
         return None
-    info = replace(outer.info, search_path=(), role_id=ROOT_ROLE_ID)
+    info = replace(outer.info, database_id=function.database_id, search_path=(), role_id=ROOT_ROLE_ID)
     types = [type_by_oid(argument.type_oid) for argument in function.inputs]
     st = BindContext(outer.catalog, info, outer.virtual, list(types), outer.context)
     st.variables = Variables(argument_slots(function.name, function.inputs), len(types))
