@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import INDEX_COMMENT, IndexDesc, TableDesc, is_rowid
@@ -63,11 +63,12 @@ async def add_unique(c: DdlContext, table: TableDesc, node: ast.Unique) -> Table
         return replace(table, indexes=(*table.indexes, index))
     if not index.deferral:
         return table.with_index(index)
-    index = record(
-        c, index, indisreplident=None
-    )  # Rows are not identified by a key that may have duplicates.
+    if needed_by := _foreign_key_without_index(c, table.with_index(index)):
+        c.warn(f'constraint "{index.name}" is not deferrable, because {needed_by} needs its index')
+        return table.with_index(with_deferral(index, ""))
+    # Rows are not identified by a key that may have duplicates.
+    index = record(c, index, indisreplident=None)
     table = table.with_index(index)
-    _check_referenced_keys(c, table, index, node.pos)
     await rebuild_indexes(c, table, [index])
     return c.current(table)
 
@@ -93,16 +94,12 @@ def _constraint_index(c: DdlContext, table: TableDesc, node: ast.PrimaryKey | as
     return replace(key_index(c, 0, name, positions, node), include=_included(table, node))
 
 
-def _check_referenced_keys(c: DdlContext, table: TableDesc, index: IndexDesc, position: int) -> None:
-    """Raise 0A000 if a foreign key has no unique index left after `index` has become deferrable."""
+def _foreign_key_without_index(c: DdlContext, table: TableDesc) -> str | None:
+    """Describe a foreign key that finds no immediate unique index in `table`, if there is one."""
     for child, key in referring(c, table):
         if table.referenced_index(key.referenced, key.has_period) is None:
-            raise FeatureNotSupportedError(
-                f'index "{index.name}" cannot become deferrable, because foreign key "{key.name}" '
-                f'of table "{child.name}" uses it',
-                hint="Drop the foreign key first, or leave out DEFERRABLE.",
-                position=position,
-            )
+            return f'foreign key "{key.name}" of table "{child.name}"'
+    return None
 
 
 def _key_positions(table: TableDesc, node: ast.PrimaryKey | ast.Unique) -> tuple[int, ...]:
