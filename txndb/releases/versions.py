@@ -255,8 +255,9 @@ class Since:
     REDUNDANT_UPDATES_TRIGGER: Final = 21
     """A trigger may call suppress_redundant_updates_trigger."""
 
-    OPERANDS_OF_ANY_TYPE: Final = 22
-    """In a stored definition, the operand of XMLPARSE and a NULL after DEFAULT in SQL/JSON may have any type."""
+    WIDER_OPERANDS: Final = 22
+    """Stored definitions may have more kinds of operands in XMLPARSE, SQL/JSON's DEFAULT, a row's IN list, the offset
+    of a frame, and the ORDER BY of an aggregate with DISTINCT."""
     CARRIED_LOCKS: Final = 22
     """A parallel commit's prepare record holds the locks on the existence keys of its writes (rule M8)."""
     WITHDRAWN_REQUESTS: Final = 22

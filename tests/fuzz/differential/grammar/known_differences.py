@@ -25,6 +25,7 @@ _PATTERNS: Final = {
         r"(?P<parameter>\$\d+)\b.*(?P=parameter)\b"
     ),
     "a subquery in GROUP BY is matched by its syntax": r"42803 instead of success: .*GROUP BY .*\(SELECT ",
+    "% between untyped constants is ambiguous": r"42725 instead of success: .*unknown % unknown",
     "ALTER INDEX has only the actions for indexes": r"42601 instead of success: .*ALTER INDEX",
     "the key words of PostgreSQL 16 to 18 are not quoted": (
         r"other rows: .*(TABLE|TO|INDEX|EXISTS) (json_\w+|merge_action)"

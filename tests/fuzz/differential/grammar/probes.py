@@ -22,9 +22,9 @@ _CATALOG_QUERIES: Final = (
         indisclustered, indisvalid, indisreplident, indnatts, indnkeyatts, indoption,
         CASE WHEN relname <> ALL ('{with_expressions}') THEN pg_get_indexdef(indexrelid) END
     FROM pg_index JOIN pg_class ON oid = indexrelid WHERE indrelid IN ({tables})""",
-    """SELECT attrelid::regclass::text, attname, format_type(atttypid, atttypmod), attnotnull, attidentity,
-        attgenerated, atthasdef, attislocal, attinhcount, attcollation::regcollation::text, attstorage, attcompression,
-        attstattarget, attoptions
+    """SELECT attrelid::regclass::text, attname, replace(format_type(atttypid, atttypmod), 'pg_catalog.', ''),
+        attnotnull, attidentity, attgenerated, atthasdef, attislocal, attinhcount, attcollation::regcollation::text,
+        attstorage, attcompression, attstattarget, attoptions
     FROM pg_attribute WHERE attrelid IN ({tables}) AND attnum > 0 AND NOT attisdropped""",
     """SELECT relname, relkind, relpersistence, relreplident, relrowsecurity, relforcerowsecurity, reloptions,
         pg_get_expr(relpartbound, oid)

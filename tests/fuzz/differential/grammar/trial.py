@@ -21,10 +21,12 @@ from tests.fuzz.differential.grammar.operands import Kind
 from tests.fuzz.differential.grammar.probes import Probes
 from tests.fuzz.differential.grammar.tables import Tables
 from tests.fuzz.differential.grammar.unspecified import (
-    compares_nested_rows,
+    compares_unneeded_records,
     fails_on_its_own,
+    is_unstable,
     other_replies,
     returns_equal_numbers,
+    with_one_window,
 )
 from tests.fuzz.differential.grammar.variations import Variations
 from tests.fuzz.differential.servers import EXCLUDED, NOT_IN_BLOCK, SAME, Reply, Servers, Verdict, compare
@@ -252,9 +254,13 @@ class GrammarTrial(Trial):
         last = script[-1]
         if compare(replace(last, ordered=False), verdict.expected, verdict.actual).differs:
             last = replace(last, ordered=False)
-        if returns_equal_numbers(script, verdict) or compares_nested_rows(case, verdict):
+        if returns_equal_numbers(script, verdict) or compares_unneeded_records(case, verdict):
             return True
         if fails_on_its_own(self.servers.postgres, case, verdict.actual.error or verdict.expected.error):
+            return True
+        if verdict.kind == "other rows" and any(
+            is_unstable(self.servers.postgres, self._tables, simpler) for simpler in with_one_window(case)
+        ):
             return True
         replies = other_replies(self.servers.postgres, self._tables, case, script)
         return any(compare(last, verdict.expected, reply).kind == verdict.kind for reply in replies)

@@ -41,13 +41,36 @@ def other_replies(
         yield from _reply(postgres, tables.reload(rng) + settings, script)
 
 
-def compares_nested_rows(case: Case, verdict: Verdict) -> bool:
-    """Whether txndb cannot compare two nested rows, which PostgreSQL has not needed to compare."""
-    rows = (node for statement in case.derivations for _, node in statement.find("primary") if _is_row(node))
-    is_nested = any(_is_row(inner) for row in rows for path, inner in row.find("primary") if path)
-    return is_nested and verdict.actual.message.startswith(
-        ("cannot compare dissimilar", "could not identify")
+def compares_unneeded_records(case: Case, verdict: Verdict) -> bool:
+    """Whether txndb cannot compare two records, whose mismatch PostgreSQL would notice only when it needs the field.
+
+    Row constructors are compared as records if they are nested, or are the operands of CASE or of a function.
+    """
+    message = verdict.actual.message
+    if verdict.expected.error or not message.startswith(("cannot compare", "could not identify")):
+        return False
+    holders = (
+        node
+        for statement in case.derivations
+        for _, node in statement.find("primary", "case", "call")
+        if node.symbol != "primary" or _is_row(node)
     )
+    return any(_is_row(inner) for holder in holders for path, inner in holder.find("primary") if path)
+
+
+def with_one_window(case: Case) -> Iterator[Case]:
+    """Yield a case with NULL for all calls of window functions but one.
+
+    PostgreSQL sorts for one window after the other, so the order of one can decide among the ties of the next.
+    """
+    for index, statement in enumerate(case.derivations):
+        calls = [path for path, call in statement.find("function") if call.children[-1].has("over")]
+        for kept in calls if len(calls) > 1 else ():
+            changed = statement
+            for path in reversed(calls):
+                if path[: len(kept)] != kept and kept[: len(path)] != path:
+                    changed = changed.with_node(path, Derivation("", text="NULL"))
+            yield case.with_statement(index, changed)
 
 
 def _is_row(primary: Derivation) -> bool:
@@ -90,6 +113,12 @@ def _errors_of(postgres: Session, case: Case, expression: Derivation) -> Iterato
         query = derive(f"SELECT {expression} FROM {source}")
         for reply in _reply(postgres, "SELECT", Case((query,), case.nesting).statements()):
             yield reply.error
+
+
+def is_unstable(postgres: Session, tables: Tables, case: Case) -> bool:
+    """Whether the rows of a case's last statement vary on PostgreSQL."""
+    replies = other_replies(postgres, tables, case, case.statements())
+    return len({frozenset(Counter(reply.rows).items()) for reply in replies if not reply.error}) > 1
 
 
 def _reply(postgres: Session, preparation: str, script: Sequence[Statement]) -> Iterator[Reply]:

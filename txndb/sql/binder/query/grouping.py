@@ -58,6 +58,7 @@ def group(
     keys: list[Expr],
     exprs: list[Expr],
     sets: list[list[int]] | None = None,
+    output_count: int = 0,
 ) -> tuple[Logical, list[Expr]]:
     """Put the aggregation over `plan`, and return it with `exprs` rewritten over its columns. `sets` lists the key
     indexes of each grouping set. Subqueries inside aggregates or keys run below the aggregation, the others above."""
@@ -100,8 +101,7 @@ def group(
             return grouping_cols[groupings.index(node)] if grouping_cols else Const(node.type, 0)
         if isinstance(node, Const | Param):
             is_outer_column = isinstance(node, Param) and node.index >= OUTER_PARAM
-            # As in PostgreSQL, a constant key is NULL in the other sets only where it stands alone.
-            if not (sets and (is_outer_column or any(node is whole for whole in exprs))):
+            if not (sets and (is_outer_column or _stands_for_key(node, exprs, output_count))):
                 return node
         at = key_places.get(node)
         return key_cols[at] if at is not None else None
@@ -120,6 +120,15 @@ def group(
     for expr in [*rewritten, *(col for *_, outer in binder.applies for col, _ in outer)]:
         _check_grouped(expr, known, binder)
     return binder.take_applies(made), rewritten[:count]
+
+
+def _stands_for_key(constant: Expr, exprs: list[Expr], output_count: int) -> bool:
+    """Whether a constant that equals a key is NULL in the grouping sets that lack the key.
+
+    As in PostgreSQL, it is so only where it stands alone, and not in an output column that repeats an earlier one.
+    """
+    at = next((at for at, whole in enumerate(exprs) if constant is whole), None)
+    return at is not None and (at >= output_count or constant not in exprs[:at])
 
 
 def _refuse_missing_direct(binder: ExprBinder, keys: list[Expr], sets: list[list[int]]) -> None:

@@ -630,7 +630,7 @@ class SelectBinder:
             first = {node: keys.index(key) for node, key in zip(nodes, keys, strict=True)}
             places = [[first[node] for node in held] for held in sets]
             keys, places = with_fields_of_rows(keys, without_repeated_sets(places) if distinct else places)
-        return group(self.st, self.exprs, plan, keys, exprs, places)
+        return group(self.st, self.exprs, plan, keys, exprs, places, len(targets))
 
     def _must_name_first_output(self, node: ast.Expr, key: Expr, targets: list[_Target]) -> None:
         """Raise 0A000 if a grouping set key names, by number or alias, a select list item that repeats an earlier one.

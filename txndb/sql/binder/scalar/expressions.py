@@ -80,6 +80,7 @@ from txndb.sql.large_values import paced
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import WithPart
 from txndb.sql.parse.column_names import first_operand
+from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import (
     And,
     Call,
@@ -575,11 +576,11 @@ class ExprBinder:
     def _row_in_list(self, node: ast.InList, row: ast.RowExpr) -> Expr:
         parts = []
         for item in node.items:
-            if not isinstance(item, ast.RowExpr):
-                raise sql_error(
-                    SqlState.SYNTAX_ERROR, "a row can be compared with rows only", position=item.pos
-                )
-            parts.append(self._row_comparison("=", row, item, node.pos))
+            if isinstance(item, ast.RowExpr):
+                parts.append(self._row_comparison("=", row, item, node.pos))
+            else:
+                self.st.check_storable("IN of a row and other values", Since.WIDER_OPERANDS)
+                parts.append(self.operator("=", self.bind(row), self.bind(item), node.pos))
         result = parts[0] if len(parts) == 1 else Or(BOOL, tuple(parts))
         return Not(BOOL, result) if node.negated else result
 
@@ -1015,7 +1016,7 @@ class ExprBinder:
         try:
             args = [self.bind(arg) for arg in node.args]
             condition = self.bind_condition(node.filter, "FILTER") if node.filter is not None else None
-            order = self.sort_keys(node.order_by)
+            order = self._aggregate_order(node, args)
             for key, item in zip(node.order_by, order, strict=True):
                 if node.distinct and sorted_value(item[0]) not in args:
                     raise sql_error(
@@ -1026,6 +1027,22 @@ class ExprBinder:
         finally:
             self._inside_aggregate = False
         return fns.make_aggregate(self.st, node, args, condition, order)
+
+    def _aggregate_order(
+        self, node: ast.FunctionCall, args: list[Expr]
+    ) -> tuple[tuple[Expr, bool, bool], ...]:
+        """Bind an aggregate's ORDER BY. With DISTINCT, a key with a subquery is the argument that is written alike."""
+        items = []
+        for key in node.order_by:
+            is_argument = node.distinct and key.expr in node.args
+            if is_argument and any(isinstance(part, ast.Query) for part in nodes_in(key.expr)):
+                self.st.check_storable("a subquery as the sort key of DISTINCT", Since.WIDER_OPERANDS)
+                if self.st.resolving(key.expr):
+                    self._probe().bind(key.expr)  # A definition stores the names of both.
+                items.append(sort_item(self, key, args[node.args.index(key.expr)]))
+            else:
+                items.append(sort_item(self, key))
+        return tuple((item.expr, item.descending, item.nulls_first) for item in items)
 
     def _unified(self, nodes: Sequence[ast.Expr], what: str) -> list[Expr]:
         return unify(

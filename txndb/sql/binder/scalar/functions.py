@@ -374,7 +374,7 @@ def _as_xml_text(st: BindContext, operand: Expr) -> Expr:
     """Convert the operand of XMLPARSE, which takes a value of any type as its text."""
     if operand.type.category in ("S", "X"):
         return operand
-    st.check_storable("XMLPARSE of a value that is not a string", Since.OPERANDS_OF_ANY_TYPE)
+    st.check_storable("XMLPARSE of a value that is not a string", Since.WIDER_OPERANDS)
     return coerce(st, operand, TEXT, Coercion.ASSIGNMENT)
 
 

@@ -145,7 +145,7 @@ def _behavior(binder: BindsExprs, function: QueryFunction, clause: ast.JsonClaus
     except SqlError:
         if not isinstance(value, Const) or value.value is not None:
             raise
-    binder.st.check_storable("a NULL of another type as DEFAULT", Since.OPERANDS_OF_ANY_TYPE)
+    binder.st.check_storable("a NULL of another type as DEFAULT", Since.WIDER_OPERANDS)
     return Const(result, None)
 
 

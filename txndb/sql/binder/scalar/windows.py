@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
+from txndb.releases.versions import Since
 from txndb.sql.binder.scalar import functions as fns
 from txndb.sql.binder.scalar.coerce import coerce, type_display, unify
 from txndb.sql.binder.scalar.inline_subqueries import inlined
@@ -214,7 +215,9 @@ def _offset(
             position=bound.offset.pos,
         )
     if mode != "RANGE":
-        return coerce(binder.st, offset, INT8, Coercion.IMPLICIT, position=bound.offset.pos), None
+        if offset.type.kind in (ValueKind.DECIMAL, ValueKind.FLOAT):
+            binder.st.check_storable("a fraction as the offset of a frame", Since.WIDER_OPERANDS)
+        return coerce(binder.st, offset, INT8, Coercion.ASSIGNMENT, position=bound.offset.pos), None
     if len(order) != 1:
         message = "RANGE with offset PRECEDING/FOLLOWING requires exactly one ORDER BY column"
         raise sql_error(SqlState.WINDOWING_ERROR, message, position=position)
