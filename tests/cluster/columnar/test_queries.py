@@ -65,6 +65,14 @@ def test_columnar_query_computes_virtual_columns_with_their_current_expression()
     assert on_columns(world, connection, query) == [(140, 2)]
 
 
+def test_first_value_respects_its_frame_in_a_window_without_an_order():
+    world = with_table(started=1)
+    query = "SELECT k, first_value(k) OVER (ROWS BETWEEN CURRENT ROW AND 2 FOLLOWING) FROM t"
+    rows = on_columns(world, forced(world), query)
+    assert len(rows) > 1
+    assert all(key == first for key, first in rows)
+
+
 QUERIES = (
     "WITH w AS MATERIALIZED (SELECT v % 3 AS g, sum(n) AS s FROM t GROUP BY 1) "
     "SELECT g, s FROM w WHERE s = (SELECT max(s) FROM w)",

@@ -130,8 +130,11 @@ def window(given: Expressions, call: WindowCall, over: str, define: Callable[[st
         groups = count_of(given, call.args[0], 1) or "CAST(NULL AS BIGINT)"
         return Value(define(f"ntile({groups}) OVER ({over})"), call.type, (1 << 31) - 1)
     value = given.value(call.args[0])
-    if call.name in ("first_value", "last_value"):
-        return value.mapped(lambda sql: define(f"{call.name}({sql}) OVER ({framed})"))
+    if call.name == "first_value":
+        # DuckDB's own first_value ignores the frame if the window has neither partitions nor an order.
+        return value.mapped(lambda sql: define(f"nth_value({sql}, 1) OVER ({framed})"))
+    if call.name == "last_value":
+        return value.mapped(lambda sql: define(f"last_value({sql}) OVER ({framed})"))
     if call.name not in ("lag", "lead"):
         raise ColumnarError(f"the window function {call.name} is not supported")
     offset = count_of(given, call.args[1], 0) or v.FAILS if call.args[1:] else "1"
