@@ -22,6 +22,7 @@ from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.plan.expr import (
     OUTER_PARAM,
     Aggregate,
+    Call,
     Case,
     Col,
     Const,
@@ -29,6 +30,7 @@ from txndb.sql.plan.expr import (
     ExprIndex,
     Grouping,
     Param,
+    Untyped,
     columns_of,
     is_volatile,
     walk,
@@ -99,7 +101,7 @@ def group(
             return aggregate_cols[aggregate_places[node]]
         if isinstance(node, Grouping):
             return grouping_cols[groupings.index(node)] if grouping_cols else Const(node.type, 0)
-        if isinstance(node, Const | Param):
+        if isinstance(node, Const | Param) or (sets and _is_typed_literal(node)):
             is_outer_column = isinstance(node, Param) and node.index >= OUTER_PARAM
             if not (sets and (is_outer_column or _stands_for_key(node, exprs, output_count))):
                 return node
@@ -120,6 +122,11 @@ def group(
     for expr in [*rewritten, *(col for *_, outer in binder.applies for col, _ in outer)]:
         _check_grouped(expr, known, binder)
     return binder.take_applies(made), rewritten[:count]
+
+
+def _is_typed_literal(node: Expr) -> bool:
+    """Whether an expression is a literal that is converted only when the statement runs, as a date is."""
+    return isinstance(node, Call) and node.cast and isinstance(node.args[0], Untyped)
 
 
 def _stands_for_key(constant: Expr, exprs: list[Expr], output_count: int) -> bool:
