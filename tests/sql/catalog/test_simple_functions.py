@@ -2,6 +2,7 @@
 
 import pytest
 
+import txndb
 from tests.support.sql.harness import Database, error_of, new_session, outcome, rows, run_async
 from txndb.releases.versions import Since
 
@@ -40,6 +41,16 @@ def test_a_change_that_makes_the_function_mutable_is_refused_while_an_index_uses
         assert (await error_of(session, "CREATE INDEX i ON page (slug(title))")).code == "42P17"
 
     run_async(run())
+
+
+def test_a_marked_function_becomes_mutable_with_a_warning_while_an_index_uses_it():
+    with txndb.connect(":memory:", autocommit=True) as conn:
+        conn.execute("; ".join((*SETUP, "CREATE INDEX i ON page (marked(title))")))
+        conn.execute(FUNCTION.format("marked", "", "trim($1)"))
+        assert not conn.notices
+        conn.execute(FUNCTION.format("marked", "", "$1 || random()"))
+        [warning] = conn.notices
+        assert warning.startswith("WARNING:  function marked(text) is not immutable, but an index")
 
 
 def test_an_unmarked_function_needs_the_cluster_version():

@@ -34,6 +34,9 @@ def follow_function_bodies(c: DdlContext, before: Catalog) -> None:
         for function in c.catalog.tracking(None).functions(database_id):
             if function.has_immutable_body and database_id == c.info.database_id:
                 _judge_again(c, function)
+    for was, function in changes:
+        if isinstance(was, FunctionDesc) and isinstance(function, FunctionDesc):
+            _warn_if_mutable(c, was, function)
 
 
 def _used_ids(table: TableDesc) -> Iterator[int]:
@@ -55,12 +58,35 @@ def _judge_again(c: DdlContext, function: FunctionDesc) -> None:
     if inlined is not None:
         _mark(c, inlined)
         return
+    if table := _table_that_uses(c, function):
+        raise sql_error(
+            SqlState.INVALID_OBJECT_DEFINITION,
+            f"function {signature_of(c.catalog, function)} must stay immutable",
+            detail=f'An index, a generated column or the partition key of table "{table.name}" uses it.',
+            hint="Keep its body a simple immutable expression, or drop what uses it.",
+        )
+    c.apply([replace(function, has_immutable_body=False)])
+
+
+def _warn_if_mutable(c: DdlContext, was: FunctionDesc, function: FunctionDesc) -> None:
+    """Warn if a table uses a function that was marked IMMUTABLE, and that a change has left mutable.
+
+    PostgreSQL accepts such a change, and so do earlier releases.
+    """
+    is_changed = (was.volatility, was.body) != (function.volatility, function.body)
+    if not is_changed or function.is_immutable:
+        return
+    table = _table_that_uses(c, function)
+    if table is not None and inlined_functions(c.statement(), function) is None:
+        c.warn(
+            f"function {signature_of(c.catalog, function)} is not immutable, but an index, "
+            f'a generated column or the partition key of table "{table.name}" uses it'
+        )
+
+
+def _table_that_uses(c: DdlContext, function: FunctionDesc) -> TableDesc | None:
+    """Return a table that needs the function to be immutable, if there is one."""
     for table in c.catalog.dependents(function.id):
         if isinstance(table, TableDesc) and function.id in _used_ids(table):
-            raise sql_error(
-                SqlState.INVALID_OBJECT_DEFINITION,
-                f"function {signature_of(c.catalog, function)} must stay immutable",
-                detail=f'An index, a generated column or the partition key of table "{table.name}" uses it.',
-                hint="Keep its body a simple immutable expression, or drop what uses it.",
-            )
-    c.apply([replace(function, has_immutable_body=False)])
+            return table
+    return None
