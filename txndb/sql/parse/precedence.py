@@ -195,7 +195,7 @@ def _binary(op: Infix, left: ast.Expr, right: ast.Expr) -> ast.Expr:
 def _prefix(op: Prefix, argument: ast.Expr) -> ast.Expr:
     if op.op == "NOT":
         return ast.Not(argument, pos=op.pos)
-    if op.op == "-" and isinstance(argument, ast.Literal):
+    if op.op == "-" and op.level == SIGN and isinstance(argument, ast.Literal):
         value = argument.value
         if isinstance(value, Decimal) and str(value) != str(2**63):
             return ast.Literal("numeric", negate(value), pos=op.pos)

@@ -243,7 +243,7 @@ class GrammarTrial(Trial):
 
     def _excused(self, case: Case, script: Sequence[Statement], verdict: Verdict) -> Verdict:
         """Return an exclusion if a difference is documented or SQL allows it, and otherwise the same verdict."""
-        if verdict.actual.error.startswith(("XX", "08")):
+        if verdict.actual.error.startswith(("XX", _CONNECTION_LOST)):
             return verdict
         reason = known_difference(script, verdict)
         if not reason and not self._is_committed and self._is_unspecified(case, script, verdict):

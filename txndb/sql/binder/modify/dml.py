@@ -51,7 +51,7 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.virtual import session_of
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Call, Case, Col, Const, Expr, IsTest, MakeArray, columns_of, transform
+from txndb.sql.plan.expr import Call, Case, Col, Const, Expr, IsTest, MakeArray, Param, columns_of, transform
 from txndb.sql.plan.logical import (
     ApplyKind,
     Filter,
@@ -65,7 +65,7 @@ from txndb.sql.plan.logical import (
 from txndb.sql.plan.physical import NOT_NULL_CHECK, PARTITION_CHECK, MergeAction
 from txndb.sql.types.casts import Coercion
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.core import BOOL, INT8, REGCLASS, TEXT, SqlType, row_type
+from txndb.sql.types.core import BOOL, INT8, REGCLASS, TEXT, UNKNOWN, SqlType, row_type
 from txndb.txn.api import Lock
 
 
@@ -325,6 +325,9 @@ class DmlBinder:
         for at, value, place in values:
             column = targets[at]
             if not _takes_value(column, node.overriding):
+                if isinstance(value, Param) and value.type.oid == UNKNOWN.oid:
+                    if value.index not in self.st.lifted_strings:
+                        assign(self.st, value, column, place)  # The ignored parameter still needs a type.
                 continue
             if node.parts and (part := node.parts[at]) is not None:
                 old = given.get(column.position, Const(column_type(column), None))
