@@ -614,7 +614,7 @@ class SelectBinder:
         keys = [self._group_key(node, targets) for node in nodes]
         exprs = [target.expr for target in targets] + exprs[len(targets) :]  # a key may have become text
         if resolver := self.st.resolving(self.select):
-            bound = {node: node for node in nodes}
+            bound = {node: node for node in reversed(nodes)}  # Each key maps to its first occurrence.
             resolver.duplicates |= {
                 key.pos: bound[key] for key in all_keys(items, bound) if key.pos != bound[key].pos
             }

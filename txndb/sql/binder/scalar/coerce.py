@@ -11,6 +11,7 @@ the first type that it is coerced to.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
@@ -361,8 +362,16 @@ _STANDARD_DOMAINS: Final[dict[str, tuple[str, list[int]]]] = {
 """The domains of information_schema are other names for these types and modifiers."""
 
 
+def _modifier(node: ast.Expr) -> int | None:
+    """Return the number that a type modifier stands for, which may be written as a string."""
+    value = node.value if isinstance(node, ast.Literal) else None
+    if isinstance(value, str) and re.fullmatch(r"[-+]?[0-9]{1,9}", value):
+        return int(value)
+    return value if isinstance(value, int) else None
+
+
 def _named_type(st: BindContext, name: ast.TypeName) -> SqlType:
-    modifiers = [m.value for m in name.modifiers if isinstance(m, ast.Literal) and isinstance(m.value, int)]
+    modifiers = [number for number in map(_modifier, name.modifiers) if number is not None]
     if len(modifiers) != len(name.modifiers):
         raise sql_error(
             SqlState.SYNTAX_ERROR, "type modifiers must be simple constants or identifiers", position=name.pos

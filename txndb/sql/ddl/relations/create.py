@@ -30,7 +30,7 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.generated_names import generated_name
 from txndb.sql.catalog.inheritance import visible_columns
-from txndb.sql.catalog.not_nulls import not_nulls_of
+from txndb.sql.catalog.not_nulls import not_nulls_of, passes_on_not_null
 from txndb.sql.catalog.oids import oid_of
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.without_effect import warning
@@ -77,12 +77,19 @@ class _TableBuilder:
         self.checks: list[CheckDesc] = []
         self.foreign_keys: list[ast.ForeignKey] = []
         self.sequences: list[SequenceDesc] = []
+        self.inherited_not_nulls: set[str] = set()
         self.sequence_options: dict[int, ast.SequenceOptions | None] = {}
         self.taken: set[str] = {name}
 
     def inherit(self, parents: list[TableDesc]) -> None:
         """Merge in the parents' columns, which come before the table's own."""
         self.columns = merged_columns(self.c, parents, self.columns)
+        self.inherited_not_nulls = {
+            column.name
+            for parent in parents
+            for column in parent.columns
+            if passes_on_not_null(parent, column.name)
+        }
         places = {column.sequence_id: column.position for column in self.columns}
         self.sequences = [replace(one, owner_position=places[one.id]) for one in self.sequences]
 
@@ -95,7 +102,12 @@ class _TableBuilder:
     def add_not_null(self, node: ast.TableNotNull) -> None:
         for at, column in enumerate(self.columns):
             if column.name == node.column:
-                self.columns[at] = _with_not_null(column, node)
+                changed = _with_not_null(column, node)
+                if changed.not_null_constraint is None and column.name in self.inherited_not_nulls:
+                    changed = replace(
+                        changed, not_null_constraint=NotNullDesc()
+                    )  # It is the table's own too.
+                self.columns[at] = changed
                 return
         raise undefined_column(self.name, node.column)
 
