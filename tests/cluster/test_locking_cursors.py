@@ -95,8 +95,11 @@ def test_skip_locked_passes_the_rows_that_others_have_taken_since(level, limit):
     worker.do("UPDATE jobs SET code = NULL WHERE id = 300")
     world.at(3, "UPDATE jobs SET state = CASE id WHEN 1 THEN 'done' ELSE 'urgent' END WHERE id IN (1, 250)")
     Client(world, 3, "BEGIN", "SELECT FROM jobs WHERE id BETWEEN 2 AND 249 FOR UPDATE")
-    assert worker.do("FETCH 2 c") == [(250, "urgent"), (251, "new")]
-    assert worker.do("FETCH c") == ([] if limit else [(252, "new")])
+    free = [(250, "urgent"), (251, "new"), (252, "new"), (253, "new")]
+    if level == "SERIALIZABLE":
+        del free[0]
+    assert worker.do("FETCH 2 c") == free[:2]
+    assert worker.do("FETCH c") == ([] if limit else [free[2]])
 
 
 @pytest.mark.parametrize(
@@ -164,3 +167,31 @@ def test_with_ties_locks_only_its_rows(wait):
     query = f"SELECT id FROM jobs ORDER BY id / 3 OFFSET 1 FETCH FIRST 2 ROWS WITH TIES FOR UPDATE {wait}"
     assert len(Client(world, 2, "BEGIN").do(query)) == 4
     assert locked_ids(world) == [1, 2, 3, 4, 5]
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT id FROM jobs WHERE id % 2 = 1 OR id IN (TABLE ready)",
+        "SELECT id FROM jobs WHERE id % 2 = 1 OR id = (SELECT min(id) FROM ready)",
+        "SELECT id FROM jobs WHERE id % 2 = 1 OR is_ready(id)",
+        "WITH r AS MATERIALIZED (TABLE ready) SELECT id FROM jobs WHERE id % 2 = 1 OR id IN (TABLE r)",
+    ],
+)
+def test_cursor_with_limit_does_not_see_later_writes_to_other_tables(query):
+    world = make_world()
+    is_ready = "CREATE FUNCTION is_ready(int) RETURNS bool STABLE RETURN $1 IN (TABLE ready)"
+    world.at(1, "CREATE TABLE ready (id int)", is_ready)
+    worker = declare(world, f"{query} ORDER BY id LIMIT 3 FOR UPDATE SKIP LOCKED")
+    Client(world, 3, "BEGIN", "SELECT FROM jobs WHERE id = 3 FOR UPDATE")
+    assert worker.do("FETCH c") == [(1,)]
+    assert worker.do("INSERT INTO ready VALUES (2)", "FETCH ALL c") == [(5,), (7,)]
+
+
+def test_serializable_cursor_skips_a_row_whose_place_in_the_order_has_changed():
+    world = make_world()
+    query = "SELECT id FROM jobs ORDER BY code + 0 LIMIT 3 FOR UPDATE SKIP LOCKED"
+    worker = declare(world, query, "SERIALIZABLE")
+    assert worker.do("FETCH c") == [(1,)]
+    world.at(3, "UPDATE jobs SET code = 1000 WHERE id = 2")
+    assert worker.do("FETCH ALL c") == [(3,), (4,)]

@@ -62,6 +62,17 @@ def test_rollback_frees_what_the_request_got_but_keeps_earlier_locks(world, leve
     waiter.do("COMMIT")
 
 
+@pytest.mark.parametrize("level", LEVELS)
+def test_rollback_frees_the_spans_that_a_canceled_scan_had_locked(world, level):
+    world.at(1, "INSERT INTO t SELECT k, 0 FROM generate_series(5, 300) k")
+    holder = Client(world, 3, "BEGIN", "SELECT FROM t WHERE k = 250 FOR UPDATE")
+    waiter = Client(world, 2, f"BEGIN ISOLATION LEVEL {level}", "SAVEPOINT s", TIMEOUT)
+    assert waiter.send("SELECT FROM t FOR UPDATE") == CANCELED
+    waiter.do("ROLLBACK TO s")
+    holder.do("ROLLBACK")
+    assert len(free_rows(world)) == 300
+
+
 def test_late_withdrawal_does_not_disturb_a_later_request(world):
     withdrawals = []
 

@@ -708,7 +708,7 @@ class LockTable:
         self.drop_points(entry, keys)
         if mode == EXCLUSIVE:
             self._grant(entry, [(key, None, SHARED) for key in keys])
-            self._grant(entry, [(*span, SHARED) for span in entry.spans.overlapping(start, end, EXCLUSIVE)])
+            self._grant(entry, [(*span, SHARED) for span in entry.spans.parts_in(start, end, EXCLUSIVE)])
 
     def _spans_shrank(self, entry: LockEntry) -> None:
         for mode, holders in self._span_holders.items():

@@ -59,12 +59,12 @@ class HeldSpans:
             if left[0] < left[1]:
                 self.add(*left, mode)
 
-    def overlapping(self, start: bytes, end: bytes, mode: int) -> list[tuple[bytes, bytes]]:
-        """Return the spans of `mode` that overlap [start, end)."""
+    def parts_in(self, start: bytes, end: bytes, mode: int) -> list[tuple[bytes, bytes]]:
+        """Return those parts of the spans of `mode` that lie in [start, end)."""
         starts, ends = self._by_mode.get(mode, ([], []))
         low = bisect_right(ends, start)
         high = bisect_left(starts, end)
-        return list(zip(starts[low:high], ends[low:high], strict=True))
+        return [(max(starts[at], start), min(ends[at], end)) for at in range(low, high)]
 
     def has(self, mode: int) -> bool:
         """Whether any span of `mode` is held."""

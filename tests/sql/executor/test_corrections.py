@@ -333,6 +333,23 @@ def test_older_between_on_rows_keeps_its_stored_results_but_is_corrected_in_view
     run_async(run())
 
 
+@pytest.mark.parametrize("body", ["RETURN {}", "BEGIN ATOMIC SELECT {}; END", "LANGUAGE sql AS 'SELECT {}'"])
+def test_older_function_keeps_its_results_until_it_gets_another_body(body: str) -> None:
+    define = f"CREATE OR REPLACE FUNCTION f(a int, b int) RETURNS bool IMMUTABLE {body}"
+
+    async def run() -> None:
+        database = Database(version=Since.ROW_BETWEEN - 1)
+        session = await database.session()
+        await session.execute(define.format("(a, b) BETWEEN (1, 0) AND (2, 2)"))
+        await database.upgrade(Since.ROW_BETWEEN)
+        await session.execute(define.format("(a, b) BETWEEN (1, 0) AND (2, 2)"))
+        assert await rows(session, "SELECT f(1, NULL)") == [(True,)]
+        await session.execute(define.format("(a, b) BETWEEN (1, 0) AND (2, 3)"))
+        assert await rows(session, "SELECT f(1, NULL)") == [(None,)]
+
+    run_async(run())
+
+
 def test_older_definition_goes_on_testing_the_fields_of_nested_rows() -> None:
     known = "((a, b), 1) IS NOT NULL"
 

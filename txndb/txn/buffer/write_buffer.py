@@ -313,6 +313,16 @@ class WriteBuffer:
         self._epochs.append(self._last_epoch)
         return len(self._epochs) - 1
 
+    @property
+    def last_epoch(self) -> int:
+        """A number that grows with every savepoint that is opened."""
+        return self._last_epoch
+
+    def first_savepoint_after(self, epoch: int) -> int | None:
+        """Return the outermost open savepoint that was opened since `last_epoch` had this value, if there is one."""
+        savepoint = bisect_left(self._epochs, epoch + 1)
+        return savepoint if savepoint < len(self._epochs) else None
+
     def rollback_to(self, savepoint: int) -> None:
         """Undo the writes made since a savepoint. The savepoint stays open, and later ones are discarded."""
         self._memtable.rollback_to(savepoint)

@@ -60,7 +60,6 @@ def group(
     keys: list[Expr],
     exprs: list[Expr],
     sets: list[list[int]] | None = None,
-    output_count: int = 0,
 ) -> tuple[Logical, list[Expr]]:
     """Put the aggregation over `plan`, and return it with `exprs` rewritten over its columns. `sets` lists the key
     indexes of each grouping set. Subqueries inside aggregates or keys run below the aggregation, the others above."""
@@ -103,7 +102,7 @@ def group(
             return grouping_cols[groupings.index(node)] if grouping_cols else Const(node.type, 0)
         if isinstance(node, Const | Param) or (sets and _is_typed_literal(node)):
             is_outer_column = isinstance(node, Param) and node.index >= OUTER_PARAM
-            if not (sets and (is_outer_column or _stands_for_key(node, exprs, output_count))):
+            if not (sets and (is_outer_column or any(node is key for key in keys))):
                 return node
         at = key_places.get(node)
         return key_cols[at] if at is not None else None
@@ -129,13 +128,16 @@ def _is_typed_literal(node: Expr) -> bool:
     return isinstance(node, Call) and node.cast and isinstance(node.args[0], Untyped)
 
 
-def _stands_for_key(constant: Expr, exprs: list[Expr], output_count: int) -> bool:
-    """Whether a constant that equals a key is NULL in the grouping sets that lack the key.
+def as_output(key: Expr, outputs: list[Expr]) -> Expr:
+    """Return the output column that a constant key of grouping sets stands for, or else the key itself.
 
-    As in PostgreSQL, it is so only where it stands alone, and not in an output column that repeats an earlier one.
+    As in PostgreSQL, only that column is NULL in the sets that lack the key, and equal constants stay as they are. A
+    key that names no column stands for the first one that equals it.
     """
-    at = next((at for at, whole in enumerate(exprs) if constant is whole), None)
-    return at is not None and (at >= output_count or constant not in exprs[:at])
+    is_constant = isinstance(key, Const | Param) or _is_typed_literal(key)
+    if not is_constant or any(key is output for output in outputs):
+        return key
+    return next((output for output in outputs if output == key), key)
 
 
 def _refuse_missing_direct(binder: ExprBinder, keys: list[Expr], sets: list[list[int]]) -> None:

@@ -8,7 +8,7 @@ DECLARE c CURSOR FOR SELECT a FROM t ORDER BY a LIMIT 5 FOR UPDATE
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -24,6 +24,7 @@ from txndb.sql.plan.logical import (
     Barrier,
     ClaimRows,
     Filter,
+    FunctionScan,
     Join,
     JoinKind,
     Limit,
@@ -32,6 +33,7 @@ from txndb.sql.plan.logical import (
     Project,
     Scan,
     Sort,
+    ValuesRows,
     last_row_number,
     project,
     transform_up,
@@ -39,6 +41,8 @@ from txndb.sql.plan.logical import (
 )
 from txndb.sql.plan.row_sources import RowSource
 from txndb.sql.types.core import INT8, RECORD
+
+_COMPUTED: Final = (FunctionScan, ValuesRows)
 
 
 class _LockedScan(NamedTuple):
@@ -87,7 +91,7 @@ class LockingCursor:
         outputs += columns
         return CursorTarget(target, key_positions, source, st.new_outer())
 
-    def can_lock_at_fetch(self, bounds: Sequence[Expr]) -> bool:
+    def can_lock_at_fetch(self, plan: Logical, bounds: Sequence[Expr]) -> bool:
         """Return whether the query may choose rows that are never locked, and may run again for more of them.
 
         `bounds` are its LIMIT and OFFSET. Side effects in the select list must happen only for returned rows.
@@ -96,9 +100,14 @@ class LockingCursor:
         if not self._knows_all_locks or st.locking_query_count > 1 or st.changes:
             return False
         has_effects = st.has_effects or st.may_write
-        if bounds and (has_effects or self.locks.may_repeat or any(map(is_volatile, bounds))):
+        if bounds and (has_effects or any(map(is_volatile, bounds)) or self._reads_unlocked_rows(plan)):
             return False
         return not (has_effects and self._has_volatile_output)
+
+    def _reads_unlocked_rows(self, plan: Logical) -> bool:
+        """Whether the query may read rows whose changes since DECLARE a further run could not tell from the others."""
+        sources = [node for node in walk_plan(plan) if not (node.inputs() or isinstance(node, _COMPUTED))]
+        return self._st.calls or self.locks.may_repeat or len(sources) > len(self._scans)
 
     def lock_at_fetch(self, plan: Logical, limit: Expr | None, offset: Expr | None) -> Logical:
         """Return a plan that only chooses the rows, given the query's plan without its LIMIT and OFFSET."""

@@ -17,7 +17,7 @@ from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.query.current_of import hidden_keys
 from txndb.sql.binder.query.from_clause import bind_from
-from txndb.sql.binder.query.grouping import compute_virtual_keys, group
+from txndb.sql.binder.query.grouping import as_output, compute_virtual_keys, group
 from txndb.sql.binder.query.grouping_sets import (
     all_keys,
     grouping_sets,
@@ -199,7 +199,7 @@ class QueryBinder:
         limit, offset = self._bounds(query, scope, first)
         bounds = [bound for bound in (limit, offset) if bound is not None]
         cursor = self.locking_cursor if query is self.st.cursor_query else None
-        if cursor is not None and cursor.can_lock_at_fetch(bounds):
+        if cursor is not None and cursor.can_lock_at_fetch(first.around(plan), bounds):
             plan = cursor.lock_at_fetch(plan, limit, offset)
         elif bounds:
             plan = Limit(plan.columns, plan, limit, offset)
@@ -613,6 +613,8 @@ class SelectBinder:
         )
         keys = [self._group_key(node, targets) for node in nodes]
         exprs = [target.expr for target in targets] + exprs[len(targets) :]  # a key may have become text
+        if sets is not None:
+            keys = [as_output(key, exprs[: len(targets)]) for key in keys]
         if resolver := self.st.resolving(self.select):
             bound = {node: node for node in reversed(nodes)}  # Each key maps to its first occurrence.
             resolver.duplicates |= {
@@ -630,7 +632,7 @@ class SelectBinder:
             first = {node: keys.index(key) for node, key in zip(nodes, keys, strict=True)}
             places = [[first[node] for node in held] for held in sets]
             keys, places = with_fields_of_rows(keys, without_repeated_sets(places) if distinct else places)
-        return group(self.st, self.exprs, plan, keys, exprs, places, len(targets))
+        return group(self.st, self.exprs, plan, keys, exprs, places)
 
     def _must_name_first_output(self, node: ast.Expr, key: Expr, targets: list[_Target]) -> None:
         """Raise 0A000 if a grouping set key names, by number or alias, a select list item that repeats an earlier one.

@@ -11,9 +11,11 @@ from msgspec.structs import replace
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
+from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.scalar.calls import gives_whole_result, result_type
 from txndb.sql.binder.scalar.overloads import is_determined, visible_functions
 from txndb.sql.binder.scope import must_be_here
+from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import ArgumentDesc, FunctionDesc
 from txndb.sql.catalog.name_lists import setting_text
@@ -86,10 +88,11 @@ async def create_routine(c: DdlContext, node: CreateRoutine) -> str:
         raise _invalid("no function body specified")
     _check_arguments(made)
     _check_types(made)
+    old = _same_signature(c, made)
     made = await store_routine(c, made, or_replace=node.or_replace)
     if made.sql_body_kind or not c.info.parameters or c.info.parameters.show("check_function_bodies") == "on":
         with located_in(body), routines_of(c.env).call_stack.settings(made.settings):
-            _check_body(c, made)
+            _check_body(c, made, old)
     return f"CREATE {node.kind}"
 
 
@@ -273,7 +276,7 @@ def _check_replacement(old: FunctionDesc, new: FunctionDesc) -> None:
             raise _invalid("cannot remove parameter defaults from existing function")
 
 
-def _check_body(c: DdlContext, function: FunctionDesc) -> None:
+def _check_body(c: DdlContext, function: FunctionDesc, old: FunctionDesc | None) -> None:
     """Validate the body of a new function or procedure.
 
     A PL/pgSQL body is parsed and its declarations are resolved. A SQL body is also planned, unless the function has
@@ -286,10 +289,19 @@ def _check_body(c: DdlContext, function: FunctionDesc) -> None:
     statements = tuple(parse(function.body))
     if function.sql_body_kind:
         body = define_body(st, function, function.body)
+        if old is not None and old.sql_body is not None and _is_same_body(c, old.sql_body, body):
+            body = old.sql_body  # The same body keeps its results.
         c.apply([replace(function, body="", sql_body=body)])
     types = plan_sql_body(st, function, statements)
     if function.result.type_oid != VOID.oid:
         gives_whole_result(c.catalog, types, result_type(function))
+
+
+def _is_same_body(c: DdlContext, old: Definition, new: Definition) -> bool:
+    """Whether two SQL-standard bodies differ at most in which of their expressions have a corrected meaning."""
+    if old.tree is None or old.references != new.references:
+        return False
+    return bool(restore(c.catalog, old) == restore(c.catalog, new))
 
 
 def find_routine(

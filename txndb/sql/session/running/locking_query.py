@@ -9,9 +9,12 @@ is then treated by what has happened to its locked rows since:
 | locked by another transaction | waits, skips it or fails, as the clause says |
 | updated or deleted by another transaction | checks its newest version, or fails under snapshot isolation |
 
-Skipped rows do not count towards LIMIT, so the plan runs again with a higher limit if the candidates run out.
+Skipped rows do not count towards LIMIT, so the plan runs again with a higher limit if the candidates run out. That
+run sees the transaction's later writes, except those that may still be rolled back. This does no harm, because such a
+plan reads only the locked tables, whose written rows are skipped.
 
-A serializable transaction locks whatever it reads (rule K8). There only SKIP LOCKED leaves its locks to the fetch.
+A serializable transaction locks whatever it reads (rule K8). There only SKIP LOCKED leaves its locks to the fetch,
+and it also skips the rows that another transaction has changed.
 """
 
 from __future__ import annotations
@@ -41,6 +44,7 @@ from txndb.sql.plan.logical import check_bound
 from txndb.sql.session.queries.streams import LockingStream, close_stream
 from txndb.sql.session.running.execution import Execution
 from txndb.txn.api import Claim, Txn, UnlockedView
+from txndb.txn.coordinator import Transaction
 
 MARGIN_GROWTH: Final = 4
 """Each further run of a query with LIMIT chooses this many times more rows, which keeps the total work linear."""
@@ -194,7 +198,8 @@ class _Candidates:
             self._execution.exec_context.restart()
             self._run()
             if self._store is not None:
-                await self._store_remaining()
+                with self._locker.hiding_revocable_writes():
+                    await self._store_remaining()
         rows = [self._pending.popleft() for _ in range(min(count, len(self._pending)))]
         if end is not None:
             self._taken.add_all(map(self._locker.identity_of, rows))
@@ -235,6 +240,9 @@ class _RowLocker:
         if locks.is_at_fetch:
             self._snapshot = self._read_without_locks(x)
             self._to_lock = [table for table in self.tables if self._view or table.skips_locked]
+        if locks.margin_param is not None:
+            self._notes = cast(Transaction, self.txn).notes()
+            self._opening_epoch = self._notes.last_epoch
 
     def _read_without_locks(self, x: ExecContext) -> UnlockedView:
         """Give the scans of the locked tables their view, and return it."""
@@ -255,6 +263,21 @@ class _RowLocker:
         finally:
             self._snapshot.savepoint = None
             self.txn.release_savepoint(savepoint)
+
+    @contextmanager
+    def hiding_revocable_writes(self) -> Iterator[None]:
+        """Keep the scans from seeing the writes that a rollback may undo while the cursor is open."""
+        x = self.execution.exec_context
+        view = x.view
+        savepoint = self._snapshot.savepoint = self._notes.first_savepoint_after(self._opening_epoch)
+        if isinstance(view, Transaction):
+            x.view = locking_view = view.locking_view()
+            locking_view.savepoint = savepoint
+        try:
+            yield
+        finally:
+            x.view = view
+            self._snapshot.savepoint = None
 
     def keys_of(self, table: LockedTable, rows: Rows) -> list[bytes]:
         return table.keys_of(self._catalog, rows)
@@ -300,8 +323,10 @@ class _RowLocker:
 
     async def _recheck(self, row: Row) -> Rows:
         """Run the query for the newest versions of a candidate's rows, which are locked."""
+        if self._view is None:  # At SERIALIZABLE, the newest version would not fit the order of the others.
+            return []
         first = self.execution.exec_context
-        view = first.view if self._view is None else StatementView(self.txn, self._catalog)
+        view = StatementView(self.txn, self._catalog)
         x = ExecContext(
             view, list(first.params), first.env, first.catalog, self.txn, first.budget, first.deferred
         )
