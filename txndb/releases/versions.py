@@ -257,7 +257,7 @@ class Since:
 
     WIDER_OPERANDS: Final = 22
     """Stored definitions may have more kinds of operands in XMLPARSE, SQL/JSON's DEFAULT, a row's IN list, the offset
-    of a frame, and the ORDER BY of an aggregate with DISTINCT."""
+    and the sort keys of a frame, and the ORDER BY of an aggregate with DISTINCT."""
     CARRIED_LOCKS: Final = 22
     """A parallel commit's prepare record holds the locks on the existence keys of its writes (rule M8)."""
     WITHDRAWN_REQUESTS: Final = 22

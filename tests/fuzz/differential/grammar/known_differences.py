@@ -27,6 +27,7 @@ _PATTERNS: Final = {
     "a subquery in GROUP BY is matched by its syntax": r"42803 instead of success: .*GROUP BY .*\(SELECT ",
     "% between untyped constants is ambiguous": r"42725 instead of success: .*unknown % unknown",
     "an attached index must have the same order": r"42P17 instead of success: cannot attach index .*(DESC|NULLS)",
+    "the columns of an index cannot be renamed": r"42809 instead of success: .* is not a table .* RENAME ",
     "ALTER INDEX has only the actions for indexes": r"42601 instead of success: .*ALTER INDEX",
     "the key words of PostgreSQL 16 to 18 are not quoted": (
         r"other rows: .*(TABLE|TO|INDEX|EXISTS) (json_\w+|merge_action)"

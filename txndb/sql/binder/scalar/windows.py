@@ -114,6 +114,9 @@ def bind_call(binder: BindsExprs, node: ast.FunctionCall, windows: Windows) -> E
     partition = tuple(binder.bind_known(key) for key in spec.partition_by)
     fns.refuse_xml_keys(partition, spec.partition_by)
     order = binder.sort_keys(spec.order_by)
+    if len(order) > 1 and _has_range_offset(spec) and all(key[0] == order[0][0] for key in order):
+        binder.st.check_storable("a repeated sort key before RANGE", Since.WIDER_OPERANDS)
+        order = order[:1]
     frame = _frame(binder, spec, order)
     if aggregate:
         made = fns.make_aggregate(binder.st, node, args, condition, ())
@@ -121,6 +124,13 @@ def bind_call(binder: BindsExprs, node: ast.FunctionCall, windows: Windows) -> E
         return WindowCall(made.type, name, made.args, made.spec, condition, partition, order, frame)
     result, args = _signature(binder.st, name, args, node.pos)
     return WindowCall(result, name, tuple(args), None, None, partition, order, frame)
+
+
+def _has_range_offset(spec: ast.WindowSpec) -> bool:
+    frame = spec.frame
+    if frame is None or frame.mode != "RANGE":
+        return False
+    return any(bound is not None and bound.offset is not None for bound in (frame.start, frame.end))
 
 
 def _signature(st: BindContext, name: str, args: list[Expr], position: int) -> tuple[SqlType, list[Expr]]:
