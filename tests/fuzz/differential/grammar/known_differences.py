@@ -28,6 +28,9 @@ _PATTERNS: Final = {
     "% between untyped constants is ambiguous": r"42725 instead of success: .*unknown % unknown",
     "an attached index must have the same order": r"42P17 instead of success: cannot attach index .*(DESC|NULLS)",
     "the columns of an index cannot be renamed": r"42809 instead of success: .* is not a table .* RENAME ",
+    "PostgreSQL skips the frame of a ranking function": (
+        r"22\w+ instead of success: frame \w+ offset .*(rank|ntile|row_number|cume_dist)\("
+    ),
     "ALTER INDEX has only the actions for indexes": r"42601 instead of success: .*ALTER INDEX",
     "the key words of PostgreSQL 16 to 18 are not quoted": (
         r"other rows: .*(TABLE|TO|INDEX|EXISTS) (json_\w+|merge_action)"

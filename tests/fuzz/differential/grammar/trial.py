@@ -16,7 +16,7 @@ from tests.fuzz.differential.grammar.cases import Case, Nesting, Storage, is_def
 from tests.fuzz.differential.grammar.coverage import Coverage, places_and_kinds
 from tests.fuzz.differential.grammar.derivations import Derivation, Path
 from tests.fuzz.differential.grammar.examples import Example, examples, is_varied
-from tests.fuzz.differential.grammar.known_differences import known_difference
+from tests.fuzz.differential.grammar.known_differences import REFUSED, known_difference
 from tests.fuzz.differential.grammar.operands import Kind
 from tests.fuzz.differential.grammar.probes import Probes
 from tests.fuzz.differential.grammar.tables import Tables
@@ -39,6 +39,7 @@ VARIED_OTHERS: Final = 40
 STEPS: Final = 5
 ATTEMPTS_PER_STEP: Final = 12
 ATTEMPTS_PER_OPERAND: Final = 100
+COMPARISONS_PER_OPERAND: Final = 40
 REFUSED_SHARE: Final = 0.04
 """The share of the cases that PostgreSQL refuses which txndb gets too. It must not have an internal error."""
 PATIENCE_MS: Final = 500
@@ -115,7 +116,11 @@ class GrammarTrial(Trial):
                 refusals.append((case, refusal))
                 continue
             accepted_count += 1
-            if self._compare_case(case) or accepted_count == ATTEMPTS_PER_STEP:
+            if (
+                self._compare_case(case)
+                or self._first_difference
+                or accepted_count == COMPARISONS_PER_OPERAND
+            ):
                 return
         ((message, _),) = Counter(reply.message for _, reply in refusals).most_common(1)
         if not accepted_count:
@@ -246,6 +251,10 @@ class GrammarTrial(Trial):
         if verdict.actual.error.startswith(("XX", _CONNECTION_LOST)):
             return verdict
         reason = known_difference(script, verdict)
+        if not reason and verdict.actual.error and not verdict.expected.error and not self._is_committed:
+            reason = (
+                REFUSED if self._refusal(case) else ""
+            )  # PostgreSQL checks a function's body when it runs.
         if not reason and not self._is_committed and self._is_unspecified(case, script, verdict):
             reason = UNSPECIFIED
         return replace(verdict, kind=EXCLUDED, reason=reason, actual=Reply()) if reason else verdict
