@@ -12,7 +12,7 @@ from tests.fuzz.differential.tree import Statement
 REFUSED: Final = "PostgreSQL refuses the statement, and txndb is more lenient or finds another mistake"
 _VIOLATIONS: Final = ("21", "23", "27", "44")
 """The classes of errors that txndb must report as PostgreSQL does. It must not miss a data exception either."""
-_KEY: Final = re.compile(r"(?:UNIQUE|PRIMARY KEY|CREATE UNIQUE INDEX \S+ ON) ([^)]*\))")
+_KEY: Final = re.compile(r"(?:UNIQUE|PRIMARY KEY|EXCLUDE|CREATE (?:UNIQUE )?INDEX \S+ ON) ([^)]*\))")
 _PATTERNS: Final = {
     "TABLESAMPLE chooses other rows": r"other rows: .*TABLESAMPLE \w+\((?!(100|0)\))",
     "PostgreSQL does not check that the condition of MERGE or of an arbiter is boolean": (

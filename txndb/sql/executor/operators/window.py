@@ -11,7 +11,7 @@ an exact `combine`, so floating-point sums are recomputed for each frame, as in 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from itertools import chain
+from itertools import chain, repeat
 from operator import concat
 from typing import Any, Final
 
@@ -306,9 +306,9 @@ def _cume_dist(part: Partition, args: Sequence[Row]) -> Values:
 def _ntile(part: Partition, args: Sequence[Row]) -> Values:
     """Compute ntile(n): number the rows by n buckets of equal size, the earlier ones getting any extra rows.
 
-    The argument n is taken from the partition's first row.
+    As in PostgreSQL, n is taken from the first row in which it is not NULL, and the numbering begins at that row.
     """
-    count = args[0][0]
+    skipped, count = next(((at, row[0]) for at, row in enumerate(args) if row[0] is not None), (0, None))
     if count is None:
         return iter([None] * len(part.rows))
     if count <= 0:
@@ -317,10 +317,11 @@ def _ntile(part: Partition, args: Sequence[Row]) -> Values:
         )
     size, larger = divmod(len(part.rows), count)
     edge = larger * (size + 1)
-    return (
+    buckets = (
         place // (size + 1) + 1 if place < edge else larger + (place - edge) // size + 1
-        for place in range(len(part.rows))
+        for place in range(len(part.rows) - skipped)
     )
+    return chain(repeat(None, skipped), buckets)
 
 
 def _shifted(sign: int) -> Callable[[Partition, Sequence[Row]], Values]:
