@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
-from tests.fuzz.differential.servers import Verdict
+from tests.fuzz.differential.servers import Reply, Verdict
 from tests.fuzz.differential.tree import Statement
 
 REFUSED: Final = "PostgreSQL refuses the statement, and txndb is more lenient or finds another mistake"
 _VIOLATIONS: Final = ("21", "23", "27", "44")
 """The classes of errors that txndb must report as PostgreSQL does. It must not miss a data exception either."""
 _KEY: Final = re.compile(r"(?:UNIQUE|PRIMARY KEY|EXCLUDE|CREATE (?:UNIQUE )?INDEX \S+ ON) ([^)]*\))")
+_ARRAYS_OF_SETS: Final = re.compile(r"array_agg\(.*GROUP BY .*(ROLLUP|CUBE|GROUPING SETS)")
 _PATTERNS: Final = {
     "TABLESAMPLE chooses other rows": r"other rows: .*TABLESAMPLE \w+\((?!(100|0)\))",
     "PostgreSQL does not check that the condition of MERGE or of an arbiter is boolean": (
@@ -24,7 +26,12 @@ _PATTERNS: Final = {
         r"(42\w+ instead of success|other column types): .*(WITH .* AS|UPDATE(?=.*RETURNING)) .*"
         r"(?P<parameter>\$\d+)\b.*(?P=parameter)\b"
     ),
-    "a subquery in GROUP BY is matched by its syntax": r"42803 instead of success: .*GROUP BY .*\(SELECT ",
+    "a subquery in GROUP BY is matched by its syntax": (
+        r"42803 instead of success: .*(GROUP BY .*\(SELECT |(?i:grouping)\(.*\(SELECT .* GROUP BY )"
+    ),
+    "ORDER BY follows the parenthesized query of JSON_ARRAY": (
+        r"42601 instead of success: JSON_ARRAY is not an aggregate function .*\(\(.*\) ORDER BY "
+    ),
     "% between untyped constants is ambiguous": r"42725 instead of success: .*unknown % unknown",
     "an attached index must have the same order": r"42P17 instead of success: cannot attach index .*(DESC|NULLS)",
     "the columns of an index cannot be renamed": r"42809 instead of success: .* is not a table .* RENAME ",
@@ -36,6 +43,17 @@ _PATTERNS: Final = {
         r"other rows: .*(TABLE|TO|INDEX|EXISTS) (json_\w+|merge_action)"
     ),
     "the signature length of a GiST index is not stored": r"other rows: .*siglen.* FROM pg_index [^;]*;$",
+    "an index cannot have the same column twice": r"0A000 instead of success: a column appears twice in the index",
+    "all fields of compared rows must have comparable types": (
+        r"42804 instead of success: cannot compare dissimilar column types"
+        r"|42883 instead of success: operator does not exist: .*WITHIN GROUP \(ORDER BY \("
+    ),
+    "a default of SQL/JSON cannot read an outer column": (
+        r"42804 instead of success: can only specify a constant.* DEFAULT .*outside\."
+    ),
+    "the options of RESET are checked although the table is missing": (
+        r"42601 instead of success: RESET must not include values .*IF EXISTS"
+    ),
     "DETACH PARTITION … CONCURRENTLY adds no check": (
         r"(other rows|success instead of 23514): .*DETACH PARTITION \S+ CONCURRENTLY"
     ),
@@ -50,8 +68,29 @@ def known_difference(script: Sequence[Statement], verdict: Verdict) -> str:
         return REFUSED
     if _has_repeated_key(verdict):
         return "CREATE TABLE keeps keys that repeat each other"
+    if is_missed and verdict.actual.tag == "UPDATE 0":
+        return "a constant fails only when a row needs it"
+    if _has_other_aggregate_order(script[-1], verdict):
+        return "the order of an aggregate's input is open in grouping sets"
     line = f"{verdict.kind}: {verdict.actual.message} {' '.join(map(str, script))}"
     return next((reason for reason, pattern in _PATTERNS.items() if re.match(pattern, line)), "")
+
+
+def _has_other_aggregate_order(statement: Statement, verdict: Verdict) -> bool:
+    """Whether the results of grouping sets differ only in the order within the values that an aggregate collects.
+
+    PostgreSQL sorts the input of grouping sets, so storing the rows in another order does not reveal this case.
+    """
+
+    def contents(reply: Reply) -> Counter[tuple[str | None, ...]]:
+        return Counter(tuple(map(_unordered, row)) for row in reply.rows)
+
+    is_candidate = verdict.kind == "other rows" and _ARRAYS_OF_SETS.search(str(statement))
+    return bool(is_candidate) and contents(verdict.expected) == contents(verdict.actual)
+
+
+def _unordered(value: str | None) -> str | None:
+    return "".join(sorted(value)) if value and value.startswith("{") else value
 
 
 def _has_repeated_key(verdict: Verdict) -> bool:

@@ -100,7 +100,7 @@ def bind_passing(binder: BindsExprs, clauses: Clauses) -> tuple[Passing, list[Ex
     variables = cast("tuple[ast.NamedArg, ...]", clauses["PASSING"].args) if "PASSING" in clauses else ()
     values = []
     for variable in variables:
-        value = bind_value(binder, variable.value, JSONB)
+        value = bind_value(binder, variable.value, JSONB, is_variable=True)
         if value.type.category != "D" and value.type.oid != JSONB.oid:
             as_text = find_cast(value.type, TEXT)
             convert = partial(json_build.to_json, canonical, (value.type,))

@@ -79,8 +79,13 @@ def decoded(st: BindContext, value: Expr) -> Expr:
     return make_function(st, "convert_from", [value, Const(NAME, "UTF8")], ())
 
 
-def bind_value(binder: BindsExprs, node: ast.Expr, parsed_as: SqlType = JSON) -> Expr:
-    """Bind an argument. With FORMAT JSON, a string is parsed as the type `parsed_as`."""
+def bind_value(
+    binder: BindsExprs, node: ast.Expr, parsed_as: SqlType = JSON, *, is_variable: bool = False
+) -> Expr:
+    """Bind an argument. With FORMAT JSON, a string is parsed as the type `parsed_as`.
+
+    Only a variable of PASSING may have that clause without being a string.
+    """
     if not isinstance(node, ast.JsonFormatted):
         return binder.bind_known(node)
     value = binder.bind_known(node.arg)
@@ -90,6 +95,8 @@ def bind_value(binder: BindsExprs, node: ast.Expr, parsed_as: SqlType = JSON) ->
     if value.type.oid in (JSON.oid, JSONB.oid):
         return value
     if value.type.oid != BYTEA.oid and value.type.category != "S":
+        if is_variable:
+            return value
         message = "cannot use non-string types with explicit FORMAT JSON clause"
         raise sql_error(SqlState.DATATYPE_MISMATCH, message, position=node.pos)
     return coerce(binder.st, decoded(binder.st, value), parsed_as, Coercion.EXPLICIT)
