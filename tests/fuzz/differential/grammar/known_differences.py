@@ -43,6 +43,9 @@ _PATTERNS: Final = {
         r"other rows: .*(TABLE|TO|INDEX|EXISTS) (json_\w+|merge_action)"
     ),
     "the signature length of a GiST index is not stored": r"other rows: .*siglen.* FROM pg_index [^;]*;$",
+    "PostgreSQL asks for a column definition list only when it calls the function": (
+        r"42601 instead of success: a column definition list is required"
+    ),
     "an index cannot have the same column twice": r"0A000 instead of success: a column appears twice in the index",
     "all fields of compared rows must have comparable types": (
         r"42804 instead of success: cannot compare dissimilar column types"

@@ -41,9 +41,16 @@ def _comes_before(keys: Sequence[ast.SortKey], values: Sequence[ast.Expr], *, or
     if not keys:
         return ast.Literal("boolean", or_ties)
     key = keys[0]
-    value = values[0]
+    sorted_value = _as_one_value(key.expr)
+    value = _as_one_value(values[0])
     nulls_first = key.descending if key.nulls is None else key.nulls == "FIRST"
-    by_value = ast.Binary(key.operator, key.expr, value, pos=value.pos)
-    decided = ast.FunctionCall(("coalesce",), (by_value, ast.IsTest(key.expr, "NULL", not nulls_first)))
-    differs = ast.When(ast.IsDistinct(key.expr, value, pos=value.pos), decided)
+    by_value = ast.Binary(key.operator, sorted_value, value, pos=value.pos)
+    by_nulls = ast.IsDistinct(sorted_value, ast.Literal("null", None), negated=nulls_first)
+    decided = ast.FunctionCall(("coalesce",), (by_value, by_nulls))
+    differs = ast.When(ast.IsDistinct(sorted_value, value, pos=value.pos), decided)
     return ast.Case(None, (differs,), _comes_before(keys[1:], values[1:], or_ties=or_ties))
+
+
+def _as_one_value(node: ast.Expr) -> ast.Expr:
+    """Keep a row constructor from being compared field by field. In a sort, its NULL fields are the largest values."""
+    return ast.FunctionCall(("coalesce",), (node,), pos=node.pos) if isinstance(node, ast.RowExpr) else node
