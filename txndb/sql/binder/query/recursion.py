@@ -32,7 +32,7 @@ def _place_of_name(tree: object, name: str) -> int:
     """Return the position of the first reference to `name` that no inner CTE shadows, or 0."""
     if isinstance(tree, ast.TableRef):
         return (tree.pos or 1) if tree.name.parts == (name,) else 0  # restored syntax has no positions
-    if isinstance(tree, ast.Query):
+    if isinstance(tree, ast.Query | ast.Insert | ast.Update | ast.Delete | ast.Merge):
         for at, inner in enumerate(tree.with_):
             if inner.name == name:
                 return 0 if inner.recursive else _place_of_name(tree.with_[: at + 1], name)
