@@ -66,7 +66,7 @@ from txndb.sql.system.builtin import btree_class, operator_oid, type_facts
 from txndb.sql.system.relations import FIRST_SYSTEM_ROW_TYPE, Row, View, handle
 from txndb.sql.system.relations import Relation as SystemRelation
 from txndb.sql.system.roles import acl_texts
-from txndb.sql.types.core import INT4, ROW_TYPES, format_type, type_by_oid
+from txndb.sql.types.core import INT4, INTERVAL, ROW_TYPES, format_type, type_by_oid
 from txndb.sql.types.operator_classes import default_class
 from txndb.sql.types.postgres_versions import PostgresVersion
 from txndb.sql.types.text.strings import quote_ident, quote_literal
@@ -372,8 +372,9 @@ def has_default(column: ColumnDesc) -> bool:
     """Whether pg_attrdef shows the column.
 
     DEFAULT NULL is no default, except where a length or precision applies, or where it overrides a domain's default.
+    The fields and precision of an interval do not count, because PostgreSQL applies them while it reads the constant.
     """
-    is_plain = column.typmod < 0 and not column.domain_id
+    is_plain = (column.typmod < 0 or column.type_oid == INTERVAL.oid) and not column.domain_id
     is_null = is_plain and column.default is not None and column.default.tree == ALWAYS_NULL.tree
     return bool(column.generated or column.default) and not (column.identity or column.hidden or is_null)
 

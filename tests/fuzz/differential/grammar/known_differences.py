@@ -57,6 +57,20 @@ _PATTERNS: Final = {
     "the options of RESET are checked although the table is missing": (
         r"42601 instead of success: RESET must not include values .*IF EXISTS"
     ),
+    "PostgreSQL takes some keys of grouping sets for constants": (
+        r"other rows: .*GROUP BY [^;]*(ROLLUP|CUBE|GROUPING SETS) [^;]*"
+        r"((?P<key>outside\.\w+)\b.* ORDER BY [^;]*(?P=key)\b.* (FETCH|LIMIT|OFFSET) )"
+        r"|other rows: .*(?P<subquery>\(SELECT [^()]*\)).* GROUP BY [^;]*(ROLLUP|CUBE|GROUPING SETS) [^;]*(?P=subquery)"
+    ),
+    "* always includes the columns of SEARCH and CYCLE": (
+        r"(42601 instead of success: each \w+ query must|other column types:) .* (SEARCH|CYCLE) .*\((TABLE|SELECT \*)"
+    ),
+    "a NOT NULL constraint that becomes inherited is not validated": (
+        r"(other rows|success instead of 23502): .*NOT VALID.* ALTER CONSTRAINT \w+ INHERIT"
+    ),
+    "ALTER CONSTRAINT without a clause needs a foreign key": (
+        r"42809 instead of success: .*is not a foreign key .* ALTER CONSTRAINT \w+[,;]"
+    ),
     "DETACH PARTITION … CONCURRENTLY adds no check": (
         r"(other rows|success instead of 23514): .*DETACH PARTITION \S+ CONCURRENTLY"
     ),

@@ -97,7 +97,7 @@ def fails_on_its_own(postgres: Session, case: Case, error: str) -> bool:
         return False
     for statement in case.derivations:
         guarded = [path for path, node in statement.find("case", "call") if _is_conditional(node)]
-        for path, expression in statement.find("chain"):
+        for path, expression in statement.find("chain", "primary"):
             if not any(path[: len(guard)] == guard for guard in guarded):
                 if error in _errors_of(postgres, case, expression):
                     return True

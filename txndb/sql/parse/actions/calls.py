@@ -109,7 +109,11 @@ def substring_similar(
 def substring_for(
     ctx: ParseContext, pos: int, text: ast.Expr, count: ast.Expr, start: ast.Expr | None
 ) -> ast.Expr:
-    return _call(ctx, pos, "substring", text, start or ast.Literal("integer", 1, pos=pos), count)
+    if start is None:
+        # As in PostgreSQL, a length without a start is cast explicitly, so it may be a bigint or a text.
+        start = ast.Literal("integer", 1, pos=pos)
+        count = ast.Cast(count, ast.TypeName(("int4",), pos=pos), pos=pos)
+    return _call(ctx, pos, "substring", text, start, count)
 
 
 def position(ctx: ParseContext, pos: int, part: ast.Expr, whole: ast.Expr) -> ast.Expr:
