@@ -206,16 +206,19 @@ def _index(c: DdlContext, name: ast.Name, if_exists: bool) -> Address | None:
 
 def truncated_tables(c: DdlContext, node: ast.Truncate) -> list[TableDesc]:
     """Return all the tables that a TRUNCATE empties."""
-    tables: list[TableDesc] = []
+    tables: dict[int, TableDesc] = {}
     for name in node.tables:
         if maybe_table(c.catalog, c.info, name) is None:
             c.refuse_system_relation(name)
         table = find_table(c.catalog, c.info, name)
         c.acl_checker.must_have(table, TRUNCATE)
+        if table.id in tables:
+            continue  # As in PostgreSQL, the first mention of a table decides whether its children are emptied.
         if name.only and table.strategy:
             raise sql_error(SqlState.WRONG_OBJECT_TYPE, "cannot truncate only a partitioned table")
-        tables += [table] if name.only else hierarchy_of(c.catalog, table)
-    return _with_referring(c, tables, cascade=node.cascade)
+        for one in [table] if name.only else hierarchy_of(c.catalog, table):
+            tables[one.id] = one
+    return _with_referring(c, list(tables.values()), cascade=node.cascade)
 
 
 async def truncate(c: DdlContext, node: ast.Truncate) -> str:

@@ -14,7 +14,8 @@ REFUSED: Final = "PostgreSQL refuses the statement, and txndb is more lenient or
 _VIOLATIONS: Final = ("21", "23", "27", "44")
 """The classes of errors that txndb must report as PostgreSQL does. It must not miss a data exception either."""
 _KEY: Final = re.compile(r"(?:UNIQUE|PRIMARY KEY|EXCLUDE|CREATE (?:UNIQUE )?INDEX \S+ ON) ([^)]*\))")
-_ARRAYS_OF_SETS: Final = re.compile(r"array_agg\(.*GROUP BY .*(ROLLUP|CUBE|GROUPING SETS)")
+_UNORDERED_AGGREGATE: Final = re.compile(r"(array|string)_agg\((?![^()]*ORDER BY)")
+_SORTED_INPUT: Final = re.compile(r"GROUP BY .*(ROLLUP|CUBE|GROUPING SETS)|\w\((DISTINCT |[^()]* ORDER BY )")
 _PATTERNS: Final = {
     "TABLESAMPLE chooses other rows": r"other rows: .*TABLESAMPLE \w+\((?!(100|0)\))",
     "PostgreSQL does not check that the condition of MERGE or of an arbiter is boolean": (
@@ -88,26 +89,30 @@ def known_difference(script: Sequence[Statement], verdict: Verdict) -> str:
     if is_missed and verdict.actual.tag == "UPDATE 0":
         return "a constant fails only when a row needs it"
     if _has_other_aggregate_order(script[-1], verdict):
-        return "the order of an aggregate's input is open in grouping sets"
+        return "the order of an aggregate's input is open"
     line = f"{verdict.kind}: {verdict.actual.message} {' '.join(map(str, script))}"
     return next((reason for reason, pattern in _PATTERNS.items() if re.match(pattern, line)), "")
 
 
 def _has_other_aggregate_order(statement: Statement, verdict: Verdict) -> bool:
-    """Whether the results of grouping sets differ only in the order within the values that an aggregate collects.
+    """Whether the results differ only in the order within the values that an aggregate without ORDER BY collects.
 
-    PostgreSQL sorts the input of grouping sets, so storing the rows in another order does not reveal this case.
+    PostgreSQL sorts the input for grouping sets, and for another aggregate with DISTINCT or ORDER BY. Storing the rows
+    in another order therefore does not reveal this case.
     """
 
     def contents(reply: Reply) -> Counter[tuple[str | None, ...]]:
         return Counter(tuple(map(_unordered, row)) for row in reply.rows)
 
-    is_candidate = verdict.kind == "other rows" and _ARRAYS_OF_SETS.search(str(statement))
+    text = str(statement)
+    is_candidate = (
+        verdict.kind == "other rows" and _UNORDERED_AGGREGATE.search(text) and _SORTED_INPUT.search(text)
+    )
     return bool(is_candidate) and contents(verdict.expected) == contents(verdict.actual)
 
 
 def _unordered(value: str | None) -> str | None:
-    return "".join(sorted(value)) if value and value.startswith("{") else value
+    return "".join(sorted(value)) if value and "," in value else value
 
 
 def _has_repeated_key(verdict: Verdict) -> bool:

@@ -348,9 +348,9 @@ class QueryBinder:
         for key in query.order_by:
             col = output_column(key.expr, names, list(plan.columns))
             if col is None:
-                output = Scope()
+                output = scope.sibling()
                 output.add_table("", names, list(plan.columns))
-                self.exprs(output, "ORDER BY").bind(key.expr)  # raises for a name that is no output column
+                self.exprs(output, "ORDER BY").bind(key.expr)  # raises for an unknown name
                 raise sql_error(
                     SqlState.FEATURE_NOT_SUPPORTED,
                     "invalid UNION/INTERSECT/EXCEPT ORDER BY clause",
