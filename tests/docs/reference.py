@@ -153,10 +153,7 @@ def types():
             CATEGORIES.get(definition.category, "other")
             if not definition.name.startswith("reg")
             else "object identifier",
-            *(
-                "yes" if has else "no"
-                for has in (definition.stored_since, definition.ordered, definition.array)
-            ),
+            *("yes" if has else "no" for has in (definition.storable, definition.ordered, definition.array)),
             definition.extension,
         )
         for definition in DEFINITIONS.values()

@@ -9,6 +9,7 @@ the member.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Final
 
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID
 from txndb.sql.catalog.snapshot import Catalog
@@ -16,16 +17,19 @@ from txndb.sql.catalog.virtual import CatalogContext, VirtualTable
 from txndb.sql.functions.extensions import EXTENSIONS, STATEMENTS
 from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTION_EXTENSIONS, FUNCTIONS
 from txndb.sql.types.core import (
-    POINT,
+    DEFINITIONS,
     TYPE_EXTENSIONS,
-    XML,
-    format_type,
+    YIELDING_NAMES,
     type_by_oid,
     type_extension,
     yields_to_users,
 )
 from txndb.sql.types.postgres_versions import PostgresVersion
 from txndb.sql.types.text.strings import quote_ident
+
+_YIELDING_OIDS: Final = frozenset(
+    oid for one in DEFINITIONS.values() if one.name in YIELDING_NAMES for oid in (one.oid, one.array)
+)
 
 
 def extension_schema(context: CatalogContext, extension: str, default: str = "public") -> str:
@@ -122,11 +126,11 @@ def member_prefix(
 def type_prefix(context: CatalogContext, oid: int) -> str:
     """Return the schema prefix, if any, that the name of a built-in type needs in this session."""
     extension = type_extension(oid)
-    if not extension and oid not in (POINT.oid, POINT.array, XML.oid, XML.array):
+    if not extension and oid not in _YIELDING_OIDS:
         return ""
     catalog = context.catalog
     here = context.info.database_id
-    name = format_type(type_by_oid(oid).element or oid)
+    name = type_by_oid(type_by_oid(oid).element or oid).name
 
     def is_taken(schema_id: int) -> object:
         return catalog.type(here, name, schema_id) or catalog.relation(here, name, schema_id)

@@ -43,9 +43,9 @@ from txndb.sql.types.collations import CODE_POINT_COLLATIONS, built_in, built_in
 from txndb.sql.types.context import DEFAULT_CONTEXT
 from txndb.sql.types.core import (
     OID,
-    POINT,
     TYPE_EXTENSIONS,
     USER_TYPES,
+    YIELDING_NAMES,
     SqlType,
     find_type,
     format_type,
@@ -142,7 +142,7 @@ def type_is_visible(context: CatalogContext, oid: int) -> bool:
     stored = by_oid(context, type_owner(oid)) if oid >= USER_TYPES else None
     if stored is None:
         return not type_prefix(context, oid)
-    if stored.name == POINT.name and not yields_to_users(stored.name, context.info.postgres):
+    if stored.name in YIELDING_NAMES and not yields_to_users(stored.name, context.info.postgres):
         return False
     return _user_type_oid(context, (stored.name,)) == oid - oid % 2
 

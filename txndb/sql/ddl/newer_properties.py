@@ -1,4 +1,4 @@
-"""Finds the properties that PostgreSQL 16 to 18 added to objects, and uses of the type xml.
+"""Finds the properties that PostgreSQL 16 to 18 added to objects, and objects that are declared with a newer type.
 
 They cannot be stored while a node that would ignore them may still run, and a dump of version 15 loses some of them.
 """
@@ -6,6 +6,7 @@ They cannot be stored while a node that would ignore them may still run, and a d
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -25,15 +26,18 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.types.collations import NEWER_COLLATIONS
-from txndb.sql.types.core import XML
+from txndb.sql.types.core import element_of, type_by_oid
+from txndb.sql.types.safeguards import OBJECT_GATES
+
+_NEWEST_TYPE_GATE: Final = max(OBJECT_GATES.values())
 
 
 def check_newer_properties(c: DdlContext, before: Catalog) -> None:
     """Raise 0A000 if an object that changed since `before` has a property for which the cluster version is too old."""
-    if c.kv.version_in_use < Since.XML:
+    if c.kv.version_in_use < _NEWEST_TYPE_GATE:
         for _, changed in c.catalog.changes_since(before):
-            if not {XML.oid, XML.array}.isdisjoint(_declared_types(changed)):
-                c.needs("objects of type xml", version=Since.XML)
+            for type_ in (type_by_oid(oid) for oid in _declared_types(changed) if oid in OBJECT_GATES):
+                c.needs(f"objects of type {element_of(type_) or type_}", version=OBJECT_GATES[type_.oid])
     if c.kv.version_in_use >= Since.POSTGRES_18_OBJECTS:
         return
     for _, changed in c.catalog.changes_since(before):

@@ -69,25 +69,17 @@ from txndb.sql.types import EvalContext
 from txndb.sql.types.core import (
     BOOL,
     DATE,
+    DEFINITIONS,
     FLOAT4,
     FLOAT8,
-    HSTORE,
     INT2,
     INT4,
     INT8,
     INTEGER_OIDS,
-    JSON,
-    JSONB,
-    JSONPATH,
-    LQUERY,
-    LTXTQUERY,
     MULTIRANGE_TYPES,
-    MULTIRANGES,
     NUMERIC,
     RECORD,
     TEXT,
-    TSQUERY,
-    TSVECTOR,
     UUID,
     SqlType,
 )
@@ -116,17 +108,7 @@ LIST_ITEMS_MAX: Final = 64
 _COMPARISONS_PER_STEP: Final = 32
 _PLAIN_OIDS: Final = (TEXT.oid, UUID.oid, DATE.oid)
 """Some types whose values Python compares as SQL does."""
-_STRUCTURED_OIDS: Final = (
-    JSON.oid,
-    JSONB.oid,
-    JSONPATH.oid,
-    HSTORE.oid,
-    LQUERY.oid,
-    LTXTQUERY.oid,
-    TSVECTOR.oid,
-    TSQUERY.oid,
-    *MULTIRANGES,
-)
+_STRUCTURED_OIDS: Final = frozenset(oid for oid, one in DEFINITIONS.items() if one.has_many_parts)
 _MATCHES: Final = words("~~ !~~ ~~* !~~* ~ !~ ~* !~*")
 """The only operators with a template of source that have yield points."""
 _SIZED_KINDS: Final = (ValueKind.STR, ValueKind.BYTES, ValueKind.ARRAY)

@@ -46,7 +46,6 @@ from txndb.sql.types.core import (
     TIMESTAMP,
     TIMESTAMPTZ,
     XID,
-    XML,
     SqlType,
     type_by_oid,
 )
@@ -55,6 +54,7 @@ from txndb.sql.types.nested.records import check_similar
 from txndb.sql.types.numeric import decimals
 from txndb.sql.types.ordering import record_key, sort_key
 from txndb.sql.types.representations import strip_blanks
+from txndb.sql.types.safeguards import NEVER_COMPARED
 
 Test = Callable[[Datum, Datum], bool]
 
@@ -68,13 +68,14 @@ def _keyed(test: Test, left: Callable[[Datum], Any], right: Callable[[Datum], An
     return lambda a, b: test(left(a), right(b))
 
 
-def _refuse_xml(*_arrays: Datum) -> NoReturn:
-    raise sql_error(SqlState.UNDEFINED_FUNCTION, "could not identify a comparison function for type xml")
+def _refuse_comparison(element_oid: int, *_arrays: Datum) -> NoReturn:
+    message = f"could not identify a comparison function for type {type_by_oid(element_oid)}"
+    raise sql_error(SqlState.UNDEFINED_FUNCTION, message)
 
 
 def _compare_arrays(test: Test, types: Types) -> Implementation:
-    if types[0].element == XML.oid:
-        return _refuse_xml
+    if types[0].element in NEVER_COMPARED:
+        return partial(_refuse_comparison, types[0].element)
     key = sort_key(types[0]) or identity
     return _keyed(test, key, key)
 

@@ -16,7 +16,6 @@ from typing import Any, Final, TypeVar
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.releases.versions import Since
 from txndb.sql.functions.comparison import WORDS, compare_records
 from txndb.sql.functions.definition import (
     Aggregate,
@@ -44,11 +43,10 @@ from txndb.sql.types.casts import find_cast
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
     ANY,
-    CUBE,
-    POINT,
+    DEFINITIONS,
     UNKNOWN,
     VOID,
-    XML,
+    Precedence,
     RangeTypes,
     SqlType,
     all_types,
@@ -60,6 +58,7 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.ordering import elements, sort_key
 from txndb.sql.types.representations import ValueKind
+from txndb.sql.types.safeguards import EXPRESSION_GATES, YIELDING_EXTENSIONS, YIELDING_TYPES
 
 B = TypeVar("B", bound=Builtin)
 F = TypeVar("F", bound=Function)
@@ -141,7 +140,7 @@ def _bind_types(overload: B, actual: Types) -> B:
 def _best(candidates: list[B], oids: tuple[int, ...]) -> B | None:
     """Choose the best overload for the argument types `oids`, or return None if none fits.
 
-    If the call is ambiguous, try again without the overloads of cube, hstore, ltree, vector and point. These are
+    If the call is ambiguous, try again without the overloads of newer types, such as hstore and point. These are
     available without being asked for, so they must not make an otherwise valid call ambiguous.
     """
     try:
@@ -150,7 +149,7 @@ def _best(candidates: list[B], oids: tuple[int, ...]) -> B | None:
         older = [
             one
             for one in candidates
-            if one.extension not in ("cube", "hstore", "ltree", "vector") and POINT not in one.arg_types
+            if one.extension not in YIELDING_EXTENSIONS and YIELDING_TYPES.isdisjoint(one.args)
         ]
         if found := choose(older, oids):
             return found
@@ -198,11 +197,21 @@ def _resolve_function(name: str, actual: Types, ranges: Ranges) -> Function:
             function = Function(
                 name, actual, target, fn, source=source, needs=cast.needs, volatility=cast.volatility
             )
-            if target == XML:
-                return replace(function, stored_since=Since.XML, always_yields=True)
-            since_postgres = 15 if target in (POINT, CUBE) else cast.since_postgres
-            return added(since_postgres, function)[0] if since_postgres else function
+            if cast.since_postgres:
+                (function,) = added(cast.since_postgres, function)
+            return _named_after_type(function)
     return _specialize(_choose(name, actual, overloads))
+
+
+def _named_after_type(cast: Function) -> Function:
+    """Give a cast that is written as a call, such as `xml(x)`, the version gate and the precedence of its type."""
+    precedence = DEFINITIONS[cast.result.oid].precedence
+    return replace(
+        cast,
+        stored_since=max(cast.stored_since, EXPRESSION_GATES.get(cast.result.oid, 0)),
+        since_postgres=15 if precedence is Precedence.BY_MODE else cast.since_postgres,
+        always_yields=precedence is Precedence.USERS,
+    )
 
 
 def resolve_constructor(name: str, types: RangeTypes, result: SqlType, actual: Types) -> Function:

@@ -48,6 +48,7 @@ from txndb.sql.functions.definition import (
     added,
 )
 from txndb.sql.types.core import ANY, type_extension
+from txndb.sql.types.safeguards import EXPRESSION_GATES
 
 B = TypeVar("B", bound=Builtin)
 
@@ -110,6 +111,18 @@ def overloads_of(declared: B) -> Iterator[B]:
         yield overload_for(declared, name, arg_count)
 
 
+def _gate_of_types(declared: Builtin) -> int:
+    """Return the cluster version from which stored definitions may use the types in a built-in's signature.
+
+    A comparison operator needs no gate, because it is chosen only for an operand that has passed the gate of its type.
+    With a gate, it would not be pushed down.
+    """
+    if isinstance(declared, Operator) and declared.name in comparison.WORDS:
+        return 0
+    types = (*declared.arg_types, declared.variadic or declared.result, declared.result)
+    return max([EXPRESSION_GATES.get(type_.oid, 0) for type_ in types])
+
+
 def _by_name(kind: type[B]) -> dict[str, list[B]]:
     """Return the declared built-ins of one class, such as `Operator`, as a map from each name to its overloads."""
     table: dict[str, list[B]] = {}
@@ -120,6 +133,8 @@ def _by_name(kind: type[B]) -> dict[str, list[B]]:
             declared = replace(declared, volatility=volatility_of(declared, declared.needs))
         if declared.args and not declared.extension and (extension := type_extension(declared.args[0])):
             declared = replace(declared, extension=extension)
+        if (since := _gate_of_types(declared)) > declared.stored_since:
+            declared = replace(declared, stored_since=since)
         assert isinstance(declared, kind)
         for overload in overloads_of(declared):
             table.setdefault(overload.name, []).append(overload)

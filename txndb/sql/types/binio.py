@@ -16,11 +16,9 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.large_values import PART_BYTES, joined, paced
-from txndb.sql.types import xmltext
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.core import (
     MULTIRANGES,
-    XML,
     SqlType,
     element_of,
     find_type,
@@ -96,9 +94,10 @@ def _base_decoder(sql_type: SqlType, ctx: EvalContext) -> Decoder:
         return partial(_decode_record, sql_type.oid, ctx)
     if sql_type.category == "E":
         return text_decoder(sql_type, ctx)
-    if sql_type.oid == XML.oid:
-        return lambda data: xmltext.decode(data, ctx)
-    found = values_of(sql_type).decode
+    representation = values_of(sql_type)
+    if (decode_in_session := representation.decode_in_session) is not None:
+        return lambda data: decode_in_session(data, ctx)
+    found = representation.decode
     if found is not None and sql_type.kind == ValueKind.INTERVAL:
         return lambda data: checked_input(found(data), ctx)
     if found is not None:

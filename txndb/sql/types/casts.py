@@ -308,7 +308,7 @@ for _type in (t.INT4, t.INT8):
     _explicit(t.BIT, _type, bits.to_integer(8 * _type.length, str(_type)))
 
 _TEXT_NEEDS_SESSION: Final = REG_OIDS | {
-    oid for oid, one in t.DEFINITIONS.items() if one.category == "D" or oid == t.XML.oid
+    oid for oid, one in t.DEFINITIONS.items() if one.category == "D" or one.values.parse_needs_session
 }
 _OUTPUT_NEEDS_SESSION: Final = REG_OIDS | {
     one.oid for one in (t.BYTEA, t.FLOAT4, t.FLOAT8, t.DATE, t.TIMESTAMP, t.TIMESTAMPTZ, t.INTERVAL, t.RECORD)

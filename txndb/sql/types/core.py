@@ -8,13 +8,15 @@ Invariants:
    from 2000-01-01 and are of kind int. Their infinities are the extreme int32 and int64 values, respectively.
 3. OIDs, categories, preferred types and typmod encodings are those of PostgreSQL 15's catalog (pg_type.dat).
 
-Input and output, operators, keys and pg_type are all derived from the definitions. Casts are declared in `casts`.
+Input and output, operators, keys, pg_type and the version gates (`safeguards`) are all derived from the definitions.
+Casts are declared in `casts`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextvars import ContextVar
+from enum import Enum, Flag, auto
 from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple, ParamSpec
 
@@ -116,8 +118,52 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
         return format_type(self.oid, self.typmod)
 
 
+class Safeguard(Flag):
+    """The checks that apply to every type, unless a release has accepted the type without them.
+
+    What a release has accepted must keep working, so older types are exempt from some. A new type is exempt from none.
+    """
+
+    QUERY_COLUMN_GATE = auto()
+    """The columns of a view or of CREATE TABLE AS wait for the type's cluster version, as declared columns do."""
+    EXPRESSION_GATE = auto()
+    """Before that version, a stored expression cannot name the type, or call a built-in that takes or returns it."""
+    OBJECT_GATE = auto()
+    """Before that version, no routine, aggregate or user-defined type can be declared with the type."""
+    NO_PUSHDOWN = auto()
+    """Leaseholders compute with the type only where a stored column proves that they know it."""
+    NO_AMBIGUITY = auto()
+    """The type's functions and operators do not make a call ambiguous that is valid without them."""
+    ORDERED_KEYS = auto()
+    """If the type is not ordered, no PRIMARY KEY or UNIQUE constraint can have a column of it."""
+    ORDERED_ARRAY_KEYS = auto()
+    """The same holds for arrays of the type."""
+    NO_COMPARISON = auto()
+    """If the type is not ordered, it is also refused in DISTINCT ON, PARTITION BY, aggregates with DISTINCT and
+    comparisons of arrays.
+    """
+
+
+class Precedence(Enum):
+    """What a built-in type's name means where a user's type or function has the same name.
+
+    Schemas may have defined the name before txndb did, and it must keep its meaning there. The types of extensions are
+    found by their extension's schema instead (`catalog.extensions`), so for them this concerns only the function.
+    """
+
+    BUILT_IN = auto()
+    """The search path decides, as in PostgreSQL."""
+    BY_MODE = auto()
+    """The user's object takes precedence, unless the session's mode has `PostgresVersion.prefers_built_in_names`."""
+    USERS = auto()
+    """The user's object takes precedence in every mode, because each mode was released without the type."""
+
+
 class TypeDefinition(msgspec.Struct, frozen=True):
-    """A built-in type. Its oids, name and category are those of PostgreSQL's pg_type."""
+    """A built-in type. Its oids, name and category are those of PostgreSQL's pg_type.
+
+    The defaults are right for a new type, which only has to state `since`.
+    """
 
     oid: int
     array: int
@@ -138,8 +184,14 @@ class TypeDefinition(msgspec.Struct, frozen=True):
     """
     extremes: bool = False
     """Whether min() and max() take it."""
-    stored_since: int = 3
-    """The cluster version from which a column may have this type, or 0 if none may."""
+    has_many_parts: bool = False
+    """Whether a value may have millions of parts, so that functions on it call `yield_point`."""
+    since: int = 0
+    """The cluster version from which all nodes know the type. All its version gates are derived from this."""
+    storable: bool = True
+    """Whether a column may have this type."""
+    exempt_from: Safeguard = Safeguard(0)
+    precedence: Precedence = Precedence.USERS
     extension: str = ""
 
 
@@ -148,6 +200,7 @@ _BY_OID: Final[dict[int, SqlType]] = {}
 
 
 def _register(one: TypeDefinition) -> SqlType:
+    assert one.since, f"type {one.name} needs a cluster version"
     DEFINITIONS[one.oid] = one
     if one.array and not one.element:
         _BY_OID[one.array] = SqlType(
@@ -166,10 +219,28 @@ def _registering(make: Callable[P, TypeDefinition]) -> Callable[P, SqlType]:
 
 
 _define: Final = _registering(TypeDefinition)
-_basic: Final = partial(_define, stored_since=1)
+_older: Final = partial(
+    _define,
+    since=Since.SCHEMA_OBJECTS,
+    exempt_from=~Safeguard.QUERY_COLUMN_GATE,
+    precedence=Precedence.BUILT_IN,
+)
+"""Defines a type that was released with a gate on its columns and no other safeguard."""
+_basic: Final = partial(_older, since=1)
 _ranked: Final = partial(_basic, extremes=True)
 """`_basic` and `_ranked` define types that every cluster version can store. `_ranked` adds min() and max()."""
-_internal: Final = partial(_define, comparisons=False, stored_since=0)
+_internal: Final = partial(_basic, comparisons=False, storable=False)
+_of_catalog: Final = partial(_older, since=Since.CATALOG_TYPE_COLUMNS, exempt_from=~Safeguard(0))
+"""Defines a type that the columns of a query could have before a declared column could."""
+_of_extension: Final = partial(
+    _older, exempt_from=~(Safeguard.QUERY_COLUMN_GATE | Safeguard.NO_PUSHDOWN | Safeguard.NO_AMBIGUITY)
+)
+_spatial: Final = partial(
+    _define,
+    since=Since.SPATIAL_TYPES,
+    exempt_from=Safeguard.OBJECT_GATE | Safeguard.ORDERED_ARRAY_KEYS | Safeguard.NO_COMPARISON,
+    precedence=Precedence.BY_MODE,
+)
 
 
 def _pseudo(
@@ -180,9 +251,7 @@ def _pseudo(
 
 def _reg(oid: int, array: int, name: str) -> SqlType:
     """Define a type whose values are oids, and whose text form is a name in the catalog."""
-    return _internal(
-        oid, array, name, "N", Representation(ValueKind.INT, 4), stored_since=Since.CATALOG_TYPE_COLUMNS
-    )
+    return _of_catalog(oid, array, name, "N", Representation(ValueKind.INT, 4), comparisons=False)
 
 
 RANGE_ELEMENTS: Final[dict[int, int]] = {}
@@ -194,8 +263,9 @@ MULTIRANGES: Final[dict[int, int]] = {}
 def _range(oid: int, prefix: str, element: SqlType, multirange: int, multirange_array: int) -> SqlType:
     RANGE_ELEMENTS[oid] = element.oid
     MULTIRANGES[multirange] = oid
-    _define(multirange, multirange_array, f"{prefix}multirange", "R", Representation(ValueKind.STR))
-    return _define(oid, oid + 1, f"{prefix}range", "R", Representation(ValueKind.STR))
+    as_text = Representation(ValueKind.STR)
+    _older(multirange, multirange_array, f"{prefix}multirange", "R", as_text, has_many_parts=True)
+    return _older(oid, oid + 1, f"{prefix}range", "R", as_text)
 
 
 BOOL: Final = _basic(16, 1000, "bool", "B", values.BOOL, "boolean", preferred=True)
@@ -213,7 +283,7 @@ FLOAT8: Final = _ranked(
     701, 1022, "float8", "N", values.FLOAT8, "double precision", preferred=True, comparisons=False
 )
 NUMERIC: Final = _ranked(1700, 1231, "numeric", "N", values.NUMERIC, "", typmods.NUMERIC, comparisons=False)
-MONEY: Final = _define(790, 791, "money", "N", values.MONEY, extremes=True)
+MONEY: Final = _older(790, 791, "money", "N", values.MONEY, extremes=True)
 
 TEXT: Final = _basic(25, 1009, "text", "S", values.TEXT, preferred=True, extremes=True)
 BPCHAR: Final = _basic(1042, 1014, "bpchar", "S", values.BPCHAR, "character", typmods.BPCHAR, extremes=True)
@@ -221,18 +291,16 @@ VARCHAR: Final = _basic(
     1043, 1015, "varchar", "S", values.TEXT, "character varying", typmods.VARCHAR, comparisons=False
 )
 NAME: Final = _basic(19, 1003, "name", "S", values.NAME)
-CHAR_INTERNAL: Final = _define(
-    18, 1002, "char", "Z", values.CHAR, '"char"', stored_since=Since.CATALOG_TYPE_COLUMNS
-)
-CITEXT: Final = _define(13900, 13901, "citext", "S", values.CITEXT, extremes=True, extension="citext")
-BIT: Final = _define(1560, 1561, "bit", "V", values.BITS, "", typmods.BIT)
-VARBIT: Final = _define(1562, 1563, "varbit", "V", values.BITS, "bit varying", typmods.VARBIT, preferred=True)
+CHAR_INTERNAL: Final = _of_catalog(18, 1002, "char", "Z", values.CHAR, '"char"')
+CITEXT: Final = _older(13900, 13901, "citext", "S", values.CITEXT, extremes=True, extension="citext")
+BIT: Final = _older(1560, 1561, "bit", "V", values.BITS, "", typmods.BIT)
+VARBIT: Final = _older(1562, 1563, "varbit", "V", values.BITS, "bit varying", typmods.VARBIT, preferred=True)
 
 DATE: Final = _basic(1082, 1182, "date", "D", values.DATE, extremes=True)
-TIME: Final = _define(
+TIME: Final = _older(
     1083, 1183, "time", "D", values.TIME, "time without time zone", typmods.TIME, extremes=True
 )
-TIMETZ: Final = _define(
+TIMETZ: Final = _older(
     1266, 1270, "timetz", "D", values.TIMETZ, "time with time zone", typmods.TIMETZ, extremes=True
 )
 TIMESTAMP: Final = _ranked(
@@ -241,48 +309,52 @@ TIMESTAMP: Final = _ranked(
 TIMESTAMPTZ: Final = _ranked(
     1184, 1185, "timestamptz", "D", values.TIMESTAMPTZ, "timestamp with time zone", typmods.TIMESTAMPTZ, True
 )
-INTERVAL: Final = _define(
+INTERVAL: Final = _older(
     1186, 1187, "interval", "T", values.INTERVAL, "", typmods.INTERVAL, preferred=True, extremes=True
 )
 
-JSON: Final = _define(114, 199, "json", "U", values.JSON, ordered=False, comparisons=False)
-JSONB: Final = _define(3802, 3807, "jsonb", "U", values.JSONB)
-JSONPATH: Final = _internal(4072, 4073, "jsonpath", "U", values.JSONPATH, ordered=False)
-TSVECTOR: Final = _define(3614, 3643, "tsvector", "U", values.TSVECTOR)
-TSQUERY: Final = _define(3615, 3645, "tsquery", "U", values.TSQUERY)
-INET: Final = _define(869, 1041, "inet", "I", values.INET, preferred=True, extremes=True)
-CIDR: Final = _define(650, 651, "cidr", "I", values.CIDR)
-MACADDR: Final = _define(829, 1040, "macaddr", "U", values.MACADDR)
-MACADDR8: Final = _define(774, 775, "macaddr8", "U", values.MACADDR8)
+JSON: Final = _older(
+    114, 199, "json", "U", values.JSON, ordered=False, comparisons=False, has_many_parts=True
+)
+JSONB: Final = _older(3802, 3807, "jsonb", "U", values.JSONB, has_many_parts=True)
+JSONPATH: Final = _internal(4072, 4073, "jsonpath", "U", values.JSONPATH, ordered=False, has_many_parts=True)
+TSVECTOR: Final = _older(3614, 3643, "tsvector", "U", values.TSVECTOR, has_many_parts=True)
+TSQUERY: Final = _older(3615, 3645, "tsquery", "U", values.TSQUERY, has_many_parts=True)
+INET: Final = _older(869, 1041, "inet", "I", values.INET, preferred=True, extremes=True)
+CIDR: Final = _older(650, 651, "cidr", "I", values.CIDR)
+MACADDR: Final = _older(829, 1040, "macaddr", "U", values.MACADDR)
+MACADDR8: Final = _older(774, 775, "macaddr8", "U", values.MACADDR8)
 
 
 def _vector(oid: int, name: str, since: int, preferred: bool = False) -> SqlType:
     values = embeddings.values_of(name)
     modifier = embeddings.modifier_of(name)
-    return _define(
-        oid, oid + 1, name, "U", values, "", modifier, preferred, stored_since=since, extension="vector"
+    return _of_extension(
+        oid, oid + 1, name, "U", values, "", modifier, preferred, since=since, extension="vector"
     )
 
 
 VECTOR: Final = _vector(13902, "vector", Since.EXTENSION_TYPES, preferred=True)
 """`vector` is a preferred type, so that an untyped call such as `l2_normalize('[3,4]')` is not ambiguous."""
 HALFVEC: Final = _vector(13906, "halfvec", Since.HALF_VECTORS)
-HSTORE: Final = _define(
-    13904, 13905, "hstore", "U", hstore.VALUES, stored_since=Since.EXTENSION_TYPES, extension="hstore"
+HSTORE: Final = _of_extension(
+    13904,
+    13905,
+    "hstore",
+    "U",
+    hstore.VALUES,
+    has_many_parts=True,
+    since=Since.EXTENSION_TYPES,
+    extension="hstore",
 )
-_of_ltree: Final = partial(_define, stored_since=Since.LTREE, extension="ltree")
+_of_ltree: Final = partial(_of_extension, since=Since.LTREE, extension="ltree")
+_ltree_query: Final = partial(_of_ltree, ordered=False, comparisons=False, has_many_parts=True)
 LTREE: Final = _of_ltree(13908, 13909, "ltree", "U", ltree.PATHS)
-LQUERY: Final = _of_ltree(13910, 13911, "lquery", "U", ltree.PATTERNS, ordered=False, comparisons=False)
-LTXTQUERY: Final = _of_ltree(13912, 13913, "ltxtquery", "U", ltree.SEARCHES, ordered=False, comparisons=False)
-CUBE: Final = _define(
-    13914, 13915, "cube", "U", cubes.VALUES, stored_since=Since.SPATIAL_TYPES, extension="cube"
-)
-POINT: Final = _define(
-    600, 1017, "point", "G", points.VALUES, ordered=False, comparisons=False, stored_since=Since.SPATIAL_TYPES
-)
-XML: Final = _define(
-    142, 143, "xml", "U", xmltext.VALUES, ordered=False, comparisons=False, stored_since=Since.XML
-)
+LQUERY: Final = _ltree_query(13910, 13911, "lquery", "U", ltree.PATTERNS)
+LTXTQUERY: Final = _ltree_query(13912, 13913, "ltxtquery", "U", ltree.SEARCHES)
+CUBE: Final = _spatial(13914, 13915, "cube", "U", cubes.VALUES, extension="cube")
+POINT: Final = _spatial(600, 1017, "point", "G", points.VALUES, ordered=False, comparisons=False)
+XML: Final = _define(142, 143, "xml", "U", xmltext.VALUES, ordered=False, comparisons=False, since=Since.XML)
 
 INT4RANGE: Final = _range(3904, "int4", INT4, 4451, 6150)
 NUMRANGE: Final = _range(3906, "num", NUMERIC, 4532, 6151)
@@ -297,24 +369,23 @@ REGOPER: Final = _reg(2203, 2208, "regoper")
 REGOPERATOR: Final = _reg(2204, 2209, "regoperator")
 REGCLASS: Final = _reg(2205, 2210, "regclass")
 REGTYPE: Final = _reg(2206, 2211, "regtype")
-REGDICTIONARY: Final = _internal(
-    3769,
-    3770,
-    "regdictionary",
-    "N",
-    Representation(ValueKind.INT, 4),
-    stored_since=Since.CATALOG_TYPE_COLUMNS,
-)
+REGDICTIONARY: Final = _reg(3769, 3770, "regdictionary")
 REGNAMESPACE: Final = _reg(4089, 4090, "regnamespace")
 REGROLE: Final = _reg(4096, 4097, "regrole")
 REGCOLLATION: Final = _reg(4191, 4192, "regcollation")
-REGCONFIG: Final = _internal(
-    3734, 3735, "regconfig", "N", Representation(ValueKind.INT, 4), stored_since=Since.BUILT_IN_TRIGGERS
+REGCONFIG: Final = _older(
+    3734,
+    3735,
+    "regconfig",
+    "N",
+    Representation(ValueKind.INT, 4),
+    comparisons=False,
+    since=Since.BUILT_IN_TRIGGERS,
 )
 
-TID: Final = _define(27, 1010, "tid", "U", values.TID, extremes=True, stored_since=Since.TID_COLUMNS)
-PG_LSN: Final = _define(
-    3220, 3221, "pg_lsn", "U", values.PG_LSN, extremes=True, stored_since=Since.LOGICAL_REPLICATION
+TID: Final = _older(27, 1010, "tid", "U", values.TID, extremes=True, since=Since.TID_COLUMNS)
+PG_LSN: Final = _older(
+    3220, 3221, "pg_lsn", "U", values.PG_LSN, extremes=True, since=Since.LOGICAL_REPLICATION
 )
 XID: Final = _internal(28, 1011, "xid", "U", values.XID)
 INT2VECTOR: Final = _internal(22, 1006, "int2vector", "A", Representation(ValueKind.ARRAY), element=INT2.oid)
@@ -346,6 +417,12 @@ TYPE_EXTENSIONS: Final = {one.name: one.extension for one in DEFINITIONS.values(
 _EXTENSIONS: Final = {
     oid: d.extension for d in DEFINITIONS.values() if d.extension for oid in (d.oid, d.array)
 }
+YIELDING_NAMES: Final = {
+    one.name: one.precedence
+    for one in DEFINITIONS.values()
+    if one.precedence is not Precedence.BUILT_IN and not one.extension
+}
+"""The types of pg_catalog over which a user's type of the same name may take precedence, by name."""
 SEARCH_OIDS: Final = frozenset((REGCONFIG.oid, REGDICTIONARY.oid))
 """The types that name text search objects. Unlike those below, they mostly name built-in ones, without the catalog."""
 _OBJECT_NAMES: Final = {
@@ -494,12 +571,11 @@ def is_type_name(name: str) -> bool:
 
 
 def yields_to_users(name: str, postgres: PostgresVersion) -> bool:
-    """Whether a user's type takes precedence over the type of pg_catalog with this name, or over its array type.
-
-    Schemas may have defined the name before txndb did, and it must keep its meaning there.
-    """
+    """Whether a user's type takes precedence over the type of pg_catalog with this name, or over its array type."""
     element = name.removeprefix("_")
-    return element == XML.name or (element == POINT.name and not postgres.prefers_built_in_names)
+    return element in YIELDING_NAMES and (
+        YIELDING_NAMES[element] is Precedence.USERS or not postgres.prefers_built_in_names
+    )
 
 
 def lookup_type(name: str, modifiers: Sequence[int] = (), *, quoted: bool = False) -> SqlType:

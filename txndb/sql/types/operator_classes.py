@@ -28,6 +28,11 @@ class OperatorClass(NamedTuple):
     extension: str = ""
     since: int = Since.INDEX_METHODS
 
+    @property
+    def needs_order(self) -> bool:
+        """Whether it indexes only ordered types. This is false for a class that is made for an unordered type."""
+        return self.type_oid not in t.DEFINITIONS or t.DEFINITIONS[self.type_oid].ordered
+
     def accepts(self, type_: SqlType) -> bool:
         if self.family == "range":
             return (t.is_range if self.name == "range_ops" else t.is_multirange)(type_.oid)

@@ -77,6 +77,10 @@ class Representation(NamedTuple):
     """How to convert a value for an index key: the `ValueKind` of the result, and the function. None means no
     conversion.
     """
+    parse_needs_session: bool = False
+    """Whether `parse` reads the session's settings, so that a cast from text is not immutable."""
+    decode_in_session: Callable[[bytes, EvalContext], Datum] | None = None
+    """Takes the place of `decode` if the binary form is read according to the session's settings."""
 
 
 # The quantifiers are possessive, so that a long text with an invalid end is rejected without backtracking.

@@ -228,4 +228,12 @@ def show(text: str) -> str:
     return rest.removeprefix("\n")
 
 
-VALUES: Final = Representation(ValueKind.STR, -1, parse, show, lambda text: show(text).encode())
+VALUES: Final = Representation(
+    ValueKind.STR,
+    -1,
+    parse,
+    show,
+    lambda text: show(text).encode(),
+    parse_needs_session=True,
+    decode_in_session=decode,
+)

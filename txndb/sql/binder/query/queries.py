@@ -466,7 +466,7 @@ class SelectBinder:
                 fns.must_compare(target.expr.type, start_of(target.node))
         items = self._sort_items(targets)
         on = [self._distinct_key(node, targets, items) for node in select.distinct_on]
-        fns.refuse_xml_keys(on, select.distinct_on)
+        fns.refuse_incomparable_keys(on, select.distinct_on)
         having = None if select.having is None else self._bind_having(select.having)
         grouped = bool(select.group_by) or having is not None
         exprs = [t.expr for t in targets] + [i.expr for i in items] + on

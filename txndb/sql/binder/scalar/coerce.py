@@ -41,10 +41,8 @@ from txndb.sql.types import EvalContext, format_text, parse_text
 from txndb.sql.types.casts import Cast, Coercion, can_coerce, cannot_cast, find_cast
 from txndb.sql.types.core import (
     BPCHAR,
-    CUBE,
     INTERVAL,
     NAME,
-    POINT,
     RECORD,
     REG_OIDS,
     SEARCH_OIDS,
@@ -52,7 +50,6 @@ from txndb.sql.types.core import (
     UNKNOWN,
     VARCHAR,
     XID8,
-    XML,
     SqlType,
     array_of,
     element_of,
@@ -64,6 +61,7 @@ from txndb.sql.types.core import (
 from txndb.sql.types.datetime import interval
 from txndb.sql.types.nested import multiranges
 from txndb.sql.types.representations import ValueKind
+from txndb.sql.types.safeguards import EXPRESSION_GATES
 from txndb.sql.types.search.configurations import OLDEST_OIDS, known_since
 
 _WITHOUT_PADDING: Final = (TEXT.oid, VARCHAR.oid, NAME.oid)
@@ -342,10 +340,8 @@ def resolve_type_name(st: BindContext, name: ast.TypeName) -> SqlType:
         found = type_by_oid(name.oid).with_typmod(name.typmod) if domain is None else base_type(domain)
         found = array_of(found.base).with_typmod(found.typmod) if domain and name.array_dims else found
     if resolver := st.resolving(name):
-        if (found.element or found.oid) in (POINT.oid, CUBE.oid):
-            st.check_storable(f"type {found}", Since.SPATIAL_TYPES)
-        if (found.element or found.oid) == XML.oid:
-            st.check_storable(f"type {found}", Since.XML)
+        if found.oid in EXPRESSION_GATES:
+            st.check_storable(f"type {found}", EXPRESSION_GATES[found.oid])
         resolver.types[name.pos] = (
             node("type", domain.oid + bool(name.array_dims), -1) if domain else type_node(found)
         )

@@ -86,7 +86,6 @@ from txndb.sql.types.core import (
     UNKNOWN,
     VARCHAR,
     XID,
-    XML,
     RangeTypes,
     SqlType,
     array_of,
@@ -99,6 +98,7 @@ from txndb.sql.types.nested import multiranges
 from txndb.sql.types.numeric import decimals
 from txndb.sql.types.ordering import compares, group_key
 from txndb.sql.types.representations import ValueKind
+from txndb.sql.types.safeguards import NEVER_COMPARED
 
 INT4_MAX: Final = 2**31 - 1
 
@@ -459,10 +459,10 @@ def must_compare(type_: SqlType, position: int, what: str = "equality") -> None:
         raise sql_error(SqlState.UNDEFINED_FUNCTION, message, hint=hint, position=position)
 
 
-def refuse_xml_keys(keys: Sequence[Expr], nodes: Sequence[ast.Expr]) -> None:
-    """Raise 42883 for xml in the clauses in which released versions accept the other types that have no equality."""
+def refuse_incomparable_keys(keys: Sequence[Expr], nodes: Sequence[ast.Expr]) -> None:
+    """Raise 42883 for a key without equality, in a clause where older types are exempt (`Safeguard.NO_COMPARISON`)."""
     for key, node in zip(keys, nodes, strict=False):
-        if key.type.oid in (XML.oid, XML.array):
+        if key.type.oid in NEVER_COMPARED:
             must_compare(key.type, node.pos)
 
 
@@ -502,7 +502,7 @@ def make_aggregate(
             position=node.pos,
         )
     if node.distinct:
-        refuse_xml_keys(args, node.args)
+        refuse_incomparable_keys(args, node.args)
         if name == "count" and args and args[0].type.oid == UNKNOWN.oid:
             args[0] = coerce(st, args[0], TEXT, Coercion.IMPLICIT)
     if name == GATHER:

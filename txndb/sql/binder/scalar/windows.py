@@ -112,7 +112,7 @@ def bind_call(binder: BindsExprs, node: ast.FunctionCall, windows: Windows) -> E
     condition = binder.bind_condition(node.filter, "FILTER") if node.filter is not None else None
     spec = _whole(windows, node.over)
     partition = tuple(binder.bind_known(key) for key in spec.partition_by)
-    fns.refuse_xml_keys(partition, spec.partition_by)
+    fns.refuse_incomparable_keys(partition, spec.partition_by)
     order = binder.sort_keys(spec.order_by)
     if len(order) > 1 and _has_range_offset(spec) and all(key[0] == order[0][0] for key in order):
         binder.st.check_storable("a repeated sort key before RANGE", Since.WIDER_OPERANDS)

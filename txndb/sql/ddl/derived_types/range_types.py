@@ -17,7 +17,6 @@ from txndb.sql.catalog.oids import oid_of
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.expressions.definitions import unlocated
 from txndb.sql.ddl.objects.types import check_type_id, new_type_place
-from txndb.sql.ddl.relations.create import is_storable
 from txndb.sql.functions.lookup import missing
 from txndb.sql.functions.registry import FUNCTIONS
 from txndb.sql.parse import ast
@@ -27,6 +26,7 @@ from txndb.sql.system.builtin import OPERATOR_CLASSES, btree_class
 from txndb.sql.types.collations import Collation
 from txndb.sql.types.core import FLOAT8, REG_OIDS, SqlType
 from txndb.sql.types.ordering import compares
+from txndb.sql.types.safeguards import is_storable
 
 _OPTIONS: Final = (
     "subtype",

@@ -28,7 +28,8 @@ from txndb.sql.types.collations import (
     built_in,
     icu_locale,
 )
-from txndb.sql.types.core import CHAR_INTERNAL, DEFINITIONS, NAME, REG_OIDS, SqlType, type_by_oid
+from txndb.sql.types.core import NAME, SqlType, type_by_oid
+from txndb.sql.types.safeguards import QUERY_COLUMN_GATES
 
 T = TypeVar("T", ColumnDesc, TypeDesc)
 _OPTIONS: Final = frozenset(
@@ -176,13 +177,7 @@ def with_collation(c: DdlContext, desc: T, collation: Collation | None) -> T:
 
 def column_for(c: DdlContext, position: int, name: str, type_: SqlType) -> ColumnDesc:
     """Return a column descriptor that can store values of `type_`, with that type's modifier and collation."""
-    since = getattr(DEFINITIONS.get(type_.element or type_.oid), "stored_since", 0)
-    # Earlier releases accept these types in the columns of a query, although not in a declared column.
-    is_catalog_type = since == Since.CATALOG_TYPE_COLUMNS and (type_.element or type_.oid) in {
-        *REG_OIDS,
-        CHAR_INTERNAL.oid,
-    }
-    if since > Since.SCHEMA_OBJECTS and not is_catalog_type:
+    if (since := QUERY_COLUMN_GATES.get(type_.oid, 0)) > Since.SCHEMA_OBJECTS:
         c.needs(f"columns of type {type_.base}", version=since)
     return with_collation(c, ColumnDesc(position, name, type_.oid, type_.typmod), type_.collation)
 

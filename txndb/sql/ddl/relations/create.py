@@ -51,7 +51,8 @@ from txndb.sql.ddl.relations.statistics import copy_statistics
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in
-from txndb.sql.types.core import DEFINITIONS, INT2, INT4, INT8, INTEGER_OIDS, USER_TYPES, SqlType
+from txndb.sql.types.core import INT2, INT4, INT8, INTEGER_OIDS
+from txndb.sql.types.safeguards import is_storable, stored_since
 
 SERIAL = {"serial": INT4.oid, "bigserial": INT8.oid, "smallserial": INT2.oid}
 SERIAL |= {f"serial{one.length}": one.oid for one in (INT2, INT4, INT8)}
@@ -240,16 +241,6 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
         if "STATISTICS" in like.including:
             await copy_statistics(c, source, made, has_comments="COMMENTS" in like.including)
     return "CREATE TABLE"
-
-
-def stored_since(type_: SqlType) -> int:
-    element = type_.oid if type_.is_vector else type_.element or type_.oid
-    return 1 if element >= USER_TYPES else DEFINITIONS[element].stored_since
-
-
-def is_storable(type_: SqlType) -> bool:
-    """Whether a column may have this type."""
-    return stored_since(type_) > 0
 
 
 def storable_type(c: DdlContext, node: ast.TypeName) -> tuple[int, int, bool]:

@@ -24,14 +24,15 @@ from txndb.sql.ddl.index_data.index_columns import add_index_column, bind_index_
 from txndb.sql.ddl.lookup import find_table
 from txndb.sql.ddl.options import with_key_options, with_storage
 from txndb.sql.ddl.privileges import must_maintain
-from txndb.sql.ddl.relations.create import choose_name, is_storable, numbered_apart, stored_since
+from txndb.sql.ddl.relations.create import choose_name, numbered_apart
 from txndb.sql.executor.indexes.vector_index import DIMENSIONS_MAX
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.column_names import output_name
-from txndb.sql.types.core import POINT, UNKNOWN, XML, SqlType, is_user_range, type_by_oid
+from txndb.sql.types.core import UNKNOWN, SqlType, is_user_range, type_by_oid
 from txndb.sql.types.operator_classes import CLASSES, VECTOR_METHODS, OperatorClass, default_class
 from txndb.sql.types.ordering import compares
+from txndb.sql.types.safeguards import REFUSED_IN_KEYS, is_storable, stored_since
 from txndb.text.deferred_pattern import DeferredPattern
 
 _ORDERED = DeferredPattern(
@@ -168,7 +169,7 @@ def _class_of(name: str, type_: SqlType, method: str) -> OperatorClass | None:
     """
     is_ordered = method in ("btree", "hash", "brin")
     found = CLASSES.get((method, name)) if name else default_class(method, type_)
-    if not (compares(type_) or (found and found.family == "point")) or not (name or found or is_ordered):
+    if not (compares(type_) or (found and not found.needs_order)) or not (name or found or is_ordered):
         raise sql_error(
             SqlState.UNDEFINED_OBJECT,
             f'data type {type_.base} has no default operator class for access method "{method}"',
@@ -190,7 +191,7 @@ def check_key_types(c: DdlContext, before: Catalog) -> None:
         for index in table.named_indexes if isinstance(table, TableDesc) else ():
             assert isinstance(table, TableDesc)
             for column in map(table.column_at, index.columns):
-                if column.type_oid in (POINT.oid, XML.oid, XML.array) and not index.opclasses:
+                if column.type_oid in REFUSED_IN_KEYS and not index.opclasses:
                     type_ = type_by_oid(column.type_oid)
                     message = f'data type {type_} has no default operator class for access method "btree"'
                     raise sql_error(SqlState.UNDEFINED_OBJECT, message)

@@ -59,7 +59,8 @@ from txndb.sql.plan.expr import (
     walk,
 )
 from txndb.sql.types.casts import find_cast
-from txndb.sql.types.core import BOOL, POINT, TEXT, XML, is_user_range, type_by_oid, type_extension
+from txndb.sql.types.core import BOOL, TEXT, is_user_range, type_by_oid
+from txndb.sql.types.safeguards import NOT_PUSHED_DOWN
 from txndb.storage.mvcc import ScanReducer, Take
 from txndb.txn.api import Predicate
 from txndb.txn.reads.refilter import AT_GATEWAY
@@ -224,10 +225,7 @@ def _may_be_unknown(expr: Expr) -> bool:
     """
     nodes = (expr, *expr.children())
     unproven = {one.type.oid for one in nodes} - {one.type.oid for one in nodes if isinstance(one, Col)}
-    return len(nodes) > 1 and any(
-        oid in (POINT.oid, XML.oid, XML.array) or type_extension(oid) in ("cube", "hstore", "ltree", "vector")
-        for oid in unproven
-    )
+    return len(nodes) > 1 and not NOT_PUSHED_DOWN.isdisjoint(unproven)
 
 
 class _Writer:
