@@ -46,15 +46,11 @@ from txndb.sql.types.core import (
     ANYARRAY,
     ANYENUM,
     BYTEA,
-    CHAR_INTERNAL,
     CSTRING,
     DEFINITIONS,
-    FLOAT8,
     INT4,
     MULTIRANGES,
-    NAME,
     OID,
-    POINT,
     RANGE_ELEMENTS,
     RECORD,
     REG_OIDS,
@@ -149,36 +145,12 @@ class TypeFacts(msgspec.Struct, frozen=True):
 
 
 # PostgreSQL's exceptions to the rules in `type_facts`.
-_ALIGNMENTS: Final = {
-    **dict.fromkeys(words("name uuid unknown cstring"), "c"),
-    **dict.fromkeys(
-        words("timetz interval record anyarray anycompatiblearray tsrange tstzrange int8range"), "d"
-    ),
-    **dict.fromkeys(words("tsmultirange tstzmultirange int8multirange point cube"), "d"),
-    "macaddr8": "i",
-    "tid": "s",
-}
-_STORAGES: Final = {
-    "numeric": "m",
-    "inet": "m",
-    "cidr": "m",
-    "tsquery": "p",
-    "cube": "p",
-    "int2vector": "p",
-    "oidvector": "p",
-}
 _COLLATIONS: Final = {"name": 950, "pg_node_tree": 100}
 _WITHOUT_UNDERSCORE: Final = words(
     """bool bytea char name int2 int4 int8 int2vector oid oidvector tid xid text float4 float8 unknown aclitem bpchar
     varchar tsvector tsquery citext"""
 )
 _PREFIXES: Final = {"money": "cash_", "refcursor": "text"}
-_SUBSCRIPTS: Final = {
-    "name": "raw_array_subscript_handler",
-    "point": "raw_array_subscript_handler",
-    "jsonb": "jsonb_subscript_handler",
-}
-_FIXED_ELEMENTS: Final = {NAME.oid: CHAR_INTERNAL.oid, POINT.oid: FLOAT8.oid}
 
 
 def _io_functions(type_: SqlType) -> tuple[str, ...]:
@@ -194,6 +166,7 @@ def _io_functions(type_: SqlType) -> tuple[str, ...]:
         }
         prefix = kinds[type_.category]
     has_binary = type_.kind != ValueKind.ANY and name != "aclitem"
+    subscript_handler = definition.subscript_handler if definition else ""
     modified = definition.name if definition and definition.modifier else ""
     return (
         *(
@@ -201,7 +174,7 @@ def _io_functions(type_: SqlType) -> tuple[str, ...]:
             for word in ("in", "out", "recv", "send")
         ),
         *(modified and f"{modified}typmod{word}" for word in ("in", "out")),
-        "array_subscript_handler" if type_.element else _SUBSCRIPTS.get(name, ""),
+        "array_subscript_handler" if type_.element else subscript_handler,
     )
 
 
@@ -211,7 +184,9 @@ def type_facts(oid: int) -> TypeFacts:
     name = type_.name
     length = type_.length
     category = type_.category
-    align = "d" if category == "C" else _ALIGNMENTS.get(name) or {1: "c", 2: "s", 8: "d"}.get(length, "i")
+    definition = DEFINITIONS.get(oid)
+    usual_align = "d" if category == "C" else {1: "c", 2: "s", 8: "d"}.get(length, "i")
+    align = (definition and definition.align) or usual_align
     collation = _COLLATIONS.get(name, 100 * (category == "S"))
     if type_.element:
         element = type_facts(type_.element)
@@ -222,8 +197,9 @@ def type_facts(oid: int) -> TypeFacts:
     )
     kind = "p" if type_.element == RECORD.oid else kind
     category = "P" if kind == "p" and type_.element else category
-    by_value = length in (1, 2, 4, 8) and name != "macaddr8"
-    storage = _STORAGES.get(name, "x" if length == -1 else "p")
+    # PostgreSQL passes a type by value only if it is aligned like an integer of its length.
+    by_value = length in (1, 2, 4, 8) and align == usual_align
+    storage = (definition and definition.storage) or ("x" if length == -1 else "p")
     return TypeFacts(length, by_value, kind, category, align, storage, collation, _io_functions(type_))
 
 
@@ -446,6 +422,7 @@ class Builtins:
     ) -> dict[str, Datum]:
         type_ = type_by_oid(type_oid)
         facts = type_facts(type_oid)
+        definition = DEFINITIONS.get(type_oid)
         functions = (
             "typinput",
             "typoutput",
@@ -467,7 +444,7 @@ class Builtins:
             "typispreferred": type_.preferred,
             "typisdefined": True,
             "typdelim": ",",
-            "typelem": _FIXED_ELEMENTS.get(type_oid, type_.element),
+            "typelem": type_.element or (definition.subscript_element if definition else 0),
             "typarray": type_.array,
             **dict(zip(functions, map(self.oid_by_name, facts.functions), strict=True)),
             "typalign": facts.align,

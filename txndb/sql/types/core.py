@@ -193,6 +193,12 @@ class TypeDefinition(msgspec.Struct, frozen=True):
     exempt_from: Safeguard = Safeguard(0)
     precedence: Precedence = Precedence.USERS
     extension: str = ""
+    align: str = ""
+    storage: str = ""
+    """`typalign` and `typstorage` in pg_type, where PostgreSQL's do not follow from the type's length."""
+    subscript_handler: str = ""
+    subscript_element: int = 0
+    """`typsubscript` and `typelem` in pg_type, for a type that has subscripts although it is not an array."""
 
 
 DEFINITIONS: Final[dict[int, TypeDefinition]] = {}
@@ -246,7 +252,8 @@ _spatial: Final = partial(
 def _pseudo(
     oid: int, name: str, kind: ValueKind = ValueKind.ANY, length: int = 4, title: str = ""
 ) -> SqlType:
-    return _internal(oid, 0, name, "P", Representation(kind, length), title)
+    align = "d" if kind == ValueKind.ARRAY else ""
+    return _internal(oid, 0, name, "P", Representation(kind, length), title, align=align)
 
 
 def _reg(oid: int, array: int, name: str) -> SqlType:
@@ -264,13 +271,19 @@ def _range(oid: int, prefix: str, element: SqlType, multirange: int, multirange_
     RANGE_ELEMENTS[oid] = element.oid
     MULTIRANGES[multirange] = oid
     as_text = Representation(ValueKind.STR)
-    _older(multirange, multirange_array, f"{prefix}multirange", "R", as_text, has_many_parts=True)
-    return _older(oid, oid + 1, f"{prefix}range", "R", as_text)
+    align = "d" if element.length == 8 else ""
+    _older(
+        multirange, multirange_array, f"{prefix}multirange", "R", as_text, has_many_parts=True, align=align
+    )
+    return _older(oid, oid + 1, f"{prefix}range", "R", as_text, align=align)
 
+
+_CHAR_OID: Final = 18
+_RAW_SUBSCRIPTS: Final = "raw_array_subscript_handler"
 
 BOOL: Final = _basic(16, 1000, "bool", "B", values.BOOL, "boolean", preferred=True)
 BYTEA: Final = _basic(17, 1001, "bytea", "U", values.BYTEA)
-UUID: Final = _basic(2950, 2951, "uuid", "U", values.UUID)
+UUID: Final = _basic(2950, 2951, "uuid", "U", values.UUID, align="c")
 
 INT2: Final = _ranked(21, 1005, "int2", "N", values.INT2, "smallint")
 INT4: Final = _ranked(23, 1007, "int4", "N", values.INT4, "integer")
@@ -282,7 +295,9 @@ FLOAT4: Final = _ranked(700, 1021, "float4", "N", values.FLOAT4, "real", compari
 FLOAT8: Final = _ranked(
     701, 1022, "float8", "N", values.FLOAT8, "double precision", preferred=True, comparisons=False
 )
-NUMERIC: Final = _ranked(1700, 1231, "numeric", "N", values.NUMERIC, "", typmods.NUMERIC, comparisons=False)
+NUMERIC: Final = _ranked(
+    1700, 1231, "numeric", "N", values.NUMERIC, "", typmods.NUMERIC, comparisons=False, storage="m"
+)
 MONEY: Final = _older(790, 791, "money", "N", values.MONEY, extremes=True)
 
 TEXT: Final = _basic(25, 1009, "text", "S", values.TEXT, preferred=True, extremes=True)
@@ -290,8 +305,17 @@ BPCHAR: Final = _basic(1042, 1014, "bpchar", "S", values.BPCHAR, "character", ty
 VARCHAR: Final = _basic(
     1043, 1015, "varchar", "S", values.TEXT, "character varying", typmods.VARCHAR, comparisons=False
 )
-NAME: Final = _basic(19, 1003, "name", "S", values.NAME)
-CHAR_INTERNAL: Final = _of_catalog(18, 1002, "char", "Z", values.CHAR, '"char"')
+NAME: Final = _basic(
+    19,
+    1003,
+    "name",
+    "S",
+    values.NAME,
+    align="c",
+    subscript_handler=_RAW_SUBSCRIPTS,
+    subscript_element=_CHAR_OID,
+)
+CHAR_INTERNAL: Final = _of_catalog(_CHAR_OID, 1002, "char", "Z", values.CHAR, '"char"')
 CITEXT: Final = _older(13900, 13901, "citext", "S", values.CITEXT, extremes=True, extension="citext")
 BIT: Final = _older(1560, 1561, "bit", "V", values.BITS, "", typmods.BIT)
 VARBIT: Final = _older(1562, 1563, "varbit", "V", values.BITS, "bit varying", typmods.VARBIT, preferred=True)
@@ -301,7 +325,7 @@ TIME: Final = _older(
     1083, 1183, "time", "D", values.TIME, "time without time zone", typmods.TIME, extremes=True
 )
 TIMETZ: Final = _older(
-    1266, 1270, "timetz", "D", values.TIMETZ, "time with time zone", typmods.TIMETZ, extremes=True
+    1266, 1270, "timetz", "D", values.TIMETZ, "time with time zone", typmods.TIMETZ, extremes=True, align="d"
 )
 TIMESTAMP: Final = _ranked(
     1114, 1115, "timestamp", "D", values.TIMESTAMP, "timestamp without time zone", typmods.TIMESTAMP
@@ -310,20 +334,31 @@ TIMESTAMPTZ: Final = _ranked(
     1184, 1185, "timestamptz", "D", values.TIMESTAMPTZ, "timestamp with time zone", typmods.TIMESTAMPTZ, True
 )
 INTERVAL: Final = _older(
-    1186, 1187, "interval", "T", values.INTERVAL, "", typmods.INTERVAL, preferred=True, extremes=True
+    1186,
+    1187,
+    "interval",
+    "T",
+    values.INTERVAL,
+    "",
+    typmods.INTERVAL,
+    preferred=True,
+    extremes=True,
+    align="d",
 )
 
 JSON: Final = _older(
     114, 199, "json", "U", values.JSON, ordered=False, comparisons=False, has_many_parts=True
 )
-JSONB: Final = _older(3802, 3807, "jsonb", "U", values.JSONB, has_many_parts=True)
+JSONB: Final = _older(
+    3802, 3807, "jsonb", "U", values.JSONB, has_many_parts=True, subscript_handler="jsonb_subscript_handler"
+)
 JSONPATH: Final = _internal(4072, 4073, "jsonpath", "U", values.JSONPATH, ordered=False, has_many_parts=True)
 TSVECTOR: Final = _older(3614, 3643, "tsvector", "U", values.TSVECTOR, has_many_parts=True)
-TSQUERY: Final = _older(3615, 3645, "tsquery", "U", values.TSQUERY, has_many_parts=True)
-INET: Final = _older(869, 1041, "inet", "I", values.INET, preferred=True, extremes=True)
-CIDR: Final = _older(650, 651, "cidr", "I", values.CIDR)
+TSQUERY: Final = _older(3615, 3645, "tsquery", "U", values.TSQUERY, has_many_parts=True, storage="p")
+INET: Final = _older(869, 1041, "inet", "I", values.INET, preferred=True, extremes=True, storage="m")
+CIDR: Final = _older(650, 651, "cidr", "I", values.CIDR, storage="m")
 MACADDR: Final = _older(829, 1040, "macaddr", "U", values.MACADDR)
-MACADDR8: Final = _older(774, 775, "macaddr8", "U", values.MACADDR8)
+MACADDR8: Final = _older(774, 775, "macaddr8", "U", values.MACADDR8, align="i")
 
 
 def _vector(oid: int, name: str, since: int, preferred: bool = False) -> SqlType:
@@ -352,8 +387,19 @@ _ltree_query: Final = partial(_of_ltree, ordered=False, comparisons=False, has_m
 LTREE: Final = _of_ltree(13908, 13909, "ltree", "U", ltree.PATHS)
 LQUERY: Final = _ltree_query(13910, 13911, "lquery", "U", ltree.PATTERNS)
 LTXTQUERY: Final = _ltree_query(13912, 13913, "ltxtquery", "U", ltree.SEARCHES)
-CUBE: Final = _spatial(13914, 13915, "cube", "U", cubes.VALUES, extension="cube")
-POINT: Final = _spatial(600, 1017, "point", "G", points.VALUES, ordered=False, comparisons=False)
+CUBE: Final = _spatial(13914, 13915, "cube", "U", cubes.VALUES, extension="cube", align="d", storage="p")
+POINT: Final = _spatial(
+    600,
+    1017,
+    "point",
+    "G",
+    points.VALUES,
+    ordered=False,
+    comparisons=False,
+    align="d",
+    subscript_handler=_RAW_SUBSCRIPTS,
+    subscript_element=FLOAT8.oid,
+)
 XML: Final = _define(142, 143, "xml", "U", xmltext.VALUES, ordered=False, comparisons=False, since=Since.XML)
 
 INT4RANGE: Final = _range(3904, "int4", INT4, 4451, 6150)
@@ -383,19 +429,23 @@ REGCONFIG: Final = _older(
     since=Since.BUILT_IN_TRIGGERS,
 )
 
-TID: Final = _older(27, 1010, "tid", "U", values.TID, extremes=True, since=Since.TID_COLUMNS)
+TID: Final = _older(27, 1010, "tid", "U", values.TID, extremes=True, since=Since.TID_COLUMNS, align="s")
 PG_LSN: Final = _older(
     3220, 3221, "pg_lsn", "U", values.PG_LSN, extremes=True, since=Since.LOGICAL_REPLICATION
 )
 XID: Final = _internal(28, 1011, "xid", "U", values.XID)
-INT2VECTOR: Final = _internal(22, 1006, "int2vector", "A", Representation(ValueKind.ARRAY), element=INT2.oid)
-OIDVECTOR: Final = _internal(30, 1013, "oidvector", "A", Representation(ValueKind.ARRAY), element=OID.oid)
+INT2VECTOR: Final = _internal(
+    22, 1006, "int2vector", "A", Representation(ValueKind.ARRAY), element=INT2.oid, storage="p"
+)
+OIDVECTOR: Final = _internal(
+    30, 1013, "oidvector", "A", Representation(ValueKind.ARRAY), element=OID.oid, storage="p"
+)
 PG_NODE_TREE: Final = _internal(194, 0, "pg_node_tree", "Z", values.TEXT)
 ACLITEM: Final = _internal(1033, 1034, "aclitem", "U", values.TEXT._replace(length=12))
 REFCURSOR: Final = _internal(1790, 2201, "refcursor", "U", values.TEXT)
-UNKNOWN: Final = _internal(705, 0, "unknown", "X", values.TEXT._replace(length=-2))
-CSTRING: Final = _internal(2275, 1263, "cstring", "P", values.TEXT._replace(length=-2))
-RECORD: Final = _internal(2249, 2287, "record", "P", Representation(ValueKind.RECORD))
+UNKNOWN: Final = _internal(705, 0, "unknown", "X", values.TEXT._replace(length=-2), align="c")
+CSTRING: Final = _internal(2275, 1263, "cstring", "P", values.TEXT._replace(length=-2), align="c")
+RECORD: Final = _internal(2249, 2287, "record", "P", Representation(ValueKind.RECORD), align="d")
 VOID: Final = _internal(2278, 0, "void", "P", values.VOID)
 TRIGGER: Final = _pseudo(2279, "trigger")
 EVENT_TRIGGER: Final = _pseudo(3838, "event_trigger")
