@@ -13,7 +13,6 @@ Invariants:
 from __future__ import annotations
 
 import errno
-import re
 from collections import deque
 from collections.abc import Sequence
 from typing import Final, NoReturn
@@ -27,12 +26,9 @@ from txndb.testing.history import History
 from txndb.testing.statements import ROWS_SHOWN, Statement, with_parameters
 from txndb.text.lexical import without_comments
 from txndb.tools.retryfilter import MessageSplitter, RetryFilter, ready_bytes
+from txndb.tools.transaction_blocks import TransactionBlock, commands_in
 
-_IS_IN_TRANSACTION: Final = {ready_bytes(status): status != b"I" for status in (b"I", b"T", b"E")}
-_BEGINS: Final = re.compile(r"\s*(BEGIN|START)\b")
-_COMMITS: Final = re.compile(r"\s*(COMMIT|END)\b")
-_ROLLS_BACK: Final = re.compile(r"\s*(ROLLBACK|ABORT)\b(?!.*\bTO\b)", re.DOTALL)
-_WRITES: Final = re.compile(r"\s*(WITH\b.*[()]\s*)?(INSERT|UPDATE|DELETE|MERGE|CALL)\b", re.DOTALL)
+_STATUS_OF_READY: Final = {ready_bytes(status.encode()): status for status in "ITE"}
 
 
 class _Request(msgspec.Struct):
@@ -71,7 +67,8 @@ class Tap(RetryFilter):
         self._bound: dict[str, str] = {}
         self._open_request = _Request()
         self._requests: deque[_Request] = deque()
-        self._is_in_transaction = False
+        self._watched_block = TransactionBlock()
+        """This follows every statement of a query string, whereas the filter's block follows only the first."""
         self._withheld = bytearray()
 
     # --- the client's side
@@ -112,7 +109,8 @@ class Tap(RetryFilter):
         self._open_request = _Request()
 
     def _on_statement(self, sql: str) -> None:
-        statement = Statement(sql, self._follow_transaction(sql))
+        commits = [self._watched_block.follow(command) for command in commands_in(sql)]
+        statement = Statement(sql, any(commits))
         self._open_request.statements.append(statement)
         faults = self._cluster_faults
         if self._history.is_recording:
@@ -129,19 +127,6 @@ class Tap(RetryFilter):
         if statement.commits and self._disconnects.before:
             self._disconnects.before -= 1
             self._disconnect(statement, "the connection is lost, and this never arrives")
-
-    def _follow_transaction(self, sql: str) -> bool:
-        """Note whether a transaction block is open after `sql`, and return whether `sql` commits."""
-        commits = False
-        for command in without_comments(sql, empty_quotes=True).upper().split(";"):
-            if _BEGINS.match(command):
-                self._is_in_transaction = True
-            elif _ROLLS_BACK.match(command):
-                self._is_in_transaction = False
-            elif _COMMITS.match(command) if self._is_in_transaction else _WRITES.match(command):
-                commits = True
-                self._is_in_transaction = False
-        return commits
 
     def _disconnect(self, statement: Statement, description: str) -> NoReturn:
         self._cluster_faults.disconnects.fired += 1
@@ -167,7 +152,8 @@ class Tap(RetryFilter):
     def _to_client(self, data: bytes) -> bytes:
         """Return what the client may receive now. A commit's answer is withheld while it may still have to be lost."""
         if not self._is_watching:
-            self._is_in_transaction = _IS_IN_TRANSACTION.get(data[-6:], self._is_in_transaction)
+            if status := _STATUS_OF_READY.get(data[-6:]):
+                self._watched_block.on_ready(status)
             return data
         for message in self._server_parser.feed(data):
             self._on_server_message(message)
@@ -190,7 +176,7 @@ class Tap(RetryFilter):
             if self._requests:
                 self._on_answered(self._requests.popleft())
             if not self._requests and not self._open_request.statements:
-                self._is_in_transaction = message.status != "I"
+                self._watched_block.on_ready(message.status)
         elif request.statements:
             self._on_result(request, message)
 

@@ -36,7 +36,7 @@ import msgspec
 from txndb.errors.sqlstate import SqlState
 from txndb.pgwire import backend
 from txndb.pgwire.framing import message
-from txndb.text.lexical import without_comments
+from txndb.tools.transaction_blocks import Command, TransactionBlock, commands_in
 
 INJECTED_MESSAGE: Final = "could not serialize access: failure injected by the test"
 _LENGTH: Final = struct.Struct("!I")
@@ -56,9 +56,6 @@ _FAILED_FIELDS: Final = (
     ("M", "current transaction is aborted, commands ignored until end of transaction block"),
 )
 _REFUSED_TLS: Final = (b"N", b"NN")
-_COMMITS: Final = ("COMMIT", "END")
-_ROLLBACKS: Final = ("ROLLBACK", "ABORT")
-_ENDS: Final = _COMMITS + _ROLLBACKS
 
 
 class FailurePlan(msgspec.Struct):
@@ -144,11 +141,10 @@ class RetryFilter:
         self._started = False
         self._client = MessageSplitter()
         self._server = MessageSplitter()
-        self._statements: dict[bytes, str] = {}
-        self._portals: dict[bytes, str] = {}
-        self._in_block = False
+        self._statements: dict[bytes, Command] = {}
+        self._portals: dict[bytes, Command] = {}
+        self._block = TransactionBlock()
         self._failed = False
-        self._count = 0
         self._skipping = False
         """Whether messages are dropped up to the next Sync, after a failed Execute."""
         self._own: list[bytes] = []
@@ -170,58 +166,48 @@ class RetryFilter:
     def _take(self, kind: str, whole: bytes, out: list[bytes]) -> None:
         if kind == "P":
             name, sql = whole[5:].split(b"\0", 2)[:2]
-            self._statements[name] = _verb(sql)
+            self._statements[name] = _first_command(sql)
         elif kind == "B":
             portal, name = whole[5:].split(b"\0", 2)[:2]
-            self._portals[portal] = self._statements.get(name, "")
+            self._portals[portal] = self._statements.get(name, Command.OTHER)
         if self._failed:
             self._take_failed(kind, whole, out)
         elif kind == "Q":
-            self._query(_verb(whole[5:-1]), whole, out)
+            self._query(_first_command(whole[5:-1]), whole, out)
         elif kind == "E":
-            self._execute(self._portals.get(whole[5:].split(b"\0", 1)[0], ""), whole, out)
+            self._execute(self._executed_by(whole), whole, out)
         elif kind == "S":
             self._sync(whole, out)
         elif not self._skipping:
             out.append(whole)
 
-    def _note(self, verb: str) -> bool:
-        """Track a statement's position in its transaction block, and return whether to inject a failure at it.
+    def _executed_by(self, execute: bytes) -> Command:
+        return self._portals.get(execute[5:].split(b"\0", 1)[0], Command.OTHER)
 
-        `verb` is the statement's first word.
-        """
-        if verb in ("BEGIN", "START"):
-            self._in_block = True
-            self._count = 0
-            return False
-        if not self._in_block:
-            return False
-        self._count += 1
-        if verb not in _ROLLBACKS and self._plan.take(self._count, is_commit=verb in _COMMITS):
-            return True
-        if verb in _ENDS:
-            self._in_block = False
-        return False
+    def _note(self, command: Command) -> bool:
+        """Track a statement's position in its transaction block, and return whether to inject a failure at it."""
+        commits = self._block.follow(command)
+        number = self._block.statement_number
+        return number > 0 and command is not Command.ROLLBACK and self._plan.take(number, is_commit=commits)
 
-    def _query(self, verb: str, whole: bytes, out: list[bytes]) -> None:
-        if not self._note(verb):
+    def _query(self, command: Command, whole: bytes, out: list[bytes]) -> None:
+        if not self._note(command):
             self._answers.append(_PendingReady())
             out.append(whole)
-        elif verb in _ENDS:
-            self._in_block = False
+        elif command.ends_block:
             self._roll_back(out, before=error_bytes(_RETRY_FIELDS))
         else:
             self._failed = True
             self._answers.append(_PendingReady(ready=error_bytes(_RETRY_FIELDS) + ready_bytes(b"E")))
 
-    def _execute(self, verb: str, whole: bytes, out: list[bytes]) -> None:
+    def _execute(self, command: Command, whole: bytes, out: list[bytes]) -> None:
         if self._skipping:
             return
-        if not self._note(verb):
+        if not self._note(command):
             out.append(whole)
             return
         self._skipping = True
-        self._ending = verb in _ENDS
+        self._ending = command.ends_block
         # A pipeline may wait for the error before it sends a Sync. This one finds the end of the earlier replies.
         out.append(message(b"S", b""))
         self._answers.append(_PendingReady(before=error_bytes(_RETRY_FIELDS), status=b"-"))
@@ -233,7 +219,7 @@ class RetryFilter:
             return
         self._skipping = False
         if self._ending:
-            self._ending = self._in_block = False
+            self._ending = False
             self._roll_back(out)
         else:
             self._failed = True
@@ -250,7 +236,7 @@ class RetryFilter:
         server.
         """
         if kind == "Q":
-            if _verb(whole[5:-1]) in _ENDS:
+            if _first_command(whole[5:-1]).ends_block:
                 self._end_failed(out, backend.command_complete("ROLLBACK"))
             else:
                 self._answers.append(_PendingReady(ready=error_bytes(_FAILED_FIELDS) + ready_bytes(b"E")))
@@ -272,14 +258,13 @@ class RetryFilter:
             self._answer_failed(kind, whole)
 
     def _answer_failed(self, kind: str, whole: bytes) -> None:
-        verb = self._portals.get(whole[5:].split(b"\0", 1)[0], "") if kind == "E" else ""
-        if kind == "P" and _verb(whole[5:].split(b"\0", 2)[1]) not in _ENDS:
+        if kind == "P" and not _first_command(whole[5:].split(b"\0", 2)[1]).ends_block:
             self._refuse()  # The client must not believe that the server has prepared the statement.
         elif kind in "PBC":
             self._own.append(message({"P": b"1", "B": b"2", "C": b"3"}[kind], b""))
         elif kind == "D":
             self._own.append(message(b"n", b""))
-        elif kind == "E" and verb in _ENDS:
+        elif kind == "E" and self._executed_by(whole).ends_block:
             self._ending = True
             self._own.append(backend.command_complete("ROLLBACK"))
         elif kind == "E":
@@ -290,7 +275,8 @@ class RetryFilter:
         self._own.append(error_bytes(_FAILED_FIELDS))
 
     def _end_failed(self, out: list[bytes], before: bytes) -> None:
-        self._failed = self._in_block = False
+        self._failed = False
+        self._block.follow(Command.ROLLBACK)
         self._roll_back(out, before)
 
     # --- the server's side
@@ -311,7 +297,8 @@ class RetryFilter:
             if self._answers:
                 self._answers.popleft()
             if not self._answers and not answer.status and whole.endswith(b"I"):
-                self._in_block = False  # A query of several statements can end the block that it has begun.
+                # A query of several statements can end the block that it has begun.
+                self._block.on_ready("I")
             out.append(answer.before)
             if answer.status != b"-":
                 out.append(ready_bytes(answer.status) if answer.status else whole)
@@ -338,10 +325,6 @@ def ready_bytes(status: bytes) -> bytes:
     return message(b"Z", status)
 
 
-def _verb(sql: bytes) -> str:
-    """Return a statement's first word, or `ROLLBACK TO` for a rollback to a savepoint."""
-    words = without_comments(sql.decode("utf-8", "replace")).replace(";", " ").upper().split()
-    if not words:
-        return ""
-    is_partial = words[0] == "ROLLBACK" and "TO" in words[1:4]
-    return "ROLLBACK TO" if is_partial else words[0]
+def _first_command(sql: bytes) -> Command:
+    """Classify a query string by its first statement, because the filter can only fail it as a whole."""
+    return next(commands_in(sql.decode("utf-8", "replace")), Command.OTHER)
