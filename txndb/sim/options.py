@@ -4,9 +4,7 @@ Each run enables only some kinds of faults. This is swarm testing (Groce et al.,
 faults finds bugs that a run with all of them hides. The command line limits the categories of faults, and the seed
 decides which of those are used, and how often.
 
-The options determine a run completely. Normally, the times of faults and operator actions are chosen at random during
-the run, and recorded. With an explicit `schedule`, exactly the listed ones happen, which is how a failing run is
-minimized (`txndb.sim.shrink`) and saved (`txndb.sim.replay`).
+`txndb.sim.world_options` defines the record of the options. Its names can also be imported from here.
 """
 
 from __future__ import annotations
@@ -25,6 +23,10 @@ from txndb.sim.machine.clocks import ClockOptions
 from txndb.sim.machine.iosim import IoOptions
 from txndb.sim.machine.network import NetworkOptions
 from txndb.sim.seeds import derive
+from txndb.sim.world_options import CLOCK_BEYOND as CLOCK_BEYOND
+from txndb.sim.world_options import Fault as Fault
+from txndb.sim.world_options import WorldOptions as WorldOptions
+from txndb.sim.world_options import calm as calm
 
 CATEGORIES: Final = ("crash", "net", "disk", "clock")
 DATABASE: Final = "database"
@@ -218,13 +220,6 @@ RAFT_WEIGHT: Final = 3
 
 It is high because it takes several of these faults to expose a bug.
 """
-CLOCK_BEYOND: Final = "clock_jump"
-"""The fault that silently puts a clock off by more than the error bound.
-
-Few runs enable it, because their histories cannot be checked for real-time order (rule T5).
-"""
-
-
 CLOCK_BEYOND_WEIGHT: Final = 5
 """How many times more often `clock_jump` is picked than an ordinary fault, in runs that enable it.
 
@@ -272,103 +267,6 @@ LONG_FAULTS: Final = frozenset(
 """The faults that can last for any time."""
 LONG_FAULT_DURATIONS_US: Final = (70_000_000, 70_000_000, 130_000_000, 330_000_000, 630_000_000)
 """They outlast a lock wait, the time until a node counts as dead, and the record of a transaction's outcome."""
-
-
-class Fault(msgspec.Struct, frozen=True, array_like=True):
-    """One scheduled fault or operator action.
-
-    `at_us` is its time, in virtual microseconds of fault injection so far. `number` seeds the random generator for
-    its details, such as its target and duration, so removing other faults from a schedule does not change them.
-    """
-
-    at_us: int
-    kind: str
-    number: int
-
-
-class WorldOptions(msgspec.Struct, frozen=True):
-    """All options of one simulated run, whether derived from the seed or given on the command line."""
-
-    seed: int
-    workload: str
-    nodes: int
-    seconds: float
-    clients: int
-    client_timeout_us: int
-    fault_kinds: tuple[str, ...]
-    fault_every_us: int
-    fault_lasts_us: int
-    network: NetworkOptions
-    clock: ClockOptions
-    io: IoOptions
-    engine_flush_bytes: int
-    canaries: tuple[str, ...] = ()
-    database_kinds: tuple[str, ...] = ()
-    database_every_us: int = 1_000_000
-    catalog_lease_us: int = CATALOG_LEASE_US
-    outcome_ttl_us: int = OUTCOME_TTL_US
-    page_rows: int = 0
-    raft: RaftOptions = RaftOptions()
-    client: ClientOptions = ClientOptions()
-    validate_every_event: bool = False
-    schedule: tuple[Fault, ...] | None = None
-    """The faults and actions of the nemesis and the operator, or None to draw them during the run."""
-    churn_kinds: tuple[str, ...] = ()
-    churn_every_us: int = 500_000
-    settings: ClusterSettings = ClusterSettings()
-    first_version: int = BINARY_VERSION
-    """The cluster version that all nodes run at first. The `upgrade` action restarts them with the current version."""
-    shares_machines: bool = False
-    """Whether the initial nodes claim to share three machines, to test that a range has one vote per machine (rule
-    G16).
-    """
-    memory_share_bytes: int = 0
-    """The memory of one statement and of one transaction, or 0 for the defaults."""
-    reader_yield_ms: int = 0
-    """The clients' value of `txndb.reader_yield_after`."""
-    subscribes: bool = False
-    """Whether one more database subscribes to another."""
-    streams: bool = False
-    """Whether a second bank runs beside the workload, and is rebuilt from a replication slot."""
-    operations: int = 0
-    """The least number of operations that succeed in the run. The calm intervals grow to reach it."""
-    fault_interval_us: int = 0
-    """The time with faults between two calm intervals, or 0 for a single interval of `seconds`."""
-    calm_events: int = 0
-    """The callbacks that all calm intervals run together. This measures their work, so cheap workloads do more."""
-    think_us: int = 0
-    """The mean pause between a client's operations, or 0 to draw it."""
-    workload_parameters: tuple[tuple[str, int | float | str], ...] = ()
-    """Values for attributes of the workload, which replace those that it draws."""
-    copies_under_faults: bool = False
-    """Whether the subscription always copies its tables during the faults, instead of only in some runs."""
-    wire_share: float = 0.0
-    """The share of the workload's clients that speak the wire protocol."""
-    postgres18: bool = False
-    """Whether all sessions use that compatibility mode."""
-    real_periods: bool = False
-    """Whether old versions are kept and collected as in production."""
-    long_fault: str = ""
-    """A fault that begins at the end of `seconds`, and is repaired only after `long_fault_us`."""
-    long_fault_us: int = 0
-    schedules_backups: bool = False
-    stresses: tuple[str, ...] | None = None
-    """The patches of `txndb.sim.smallscale` to apply, or None for those that the seed selects."""
-    lasting: str | None = None
-    """The lasting fault with which the run ends, "" for none, or None to draw it."""
-    is_aged: bool = False
-    """Whether a cluster of the newest version begins with its counters near their limits."""
-
-    @property
-    def has_faults(self) -> bool:
-        return bool(self.fault_kinds or self.database_kinds or self.churn_kinds or self.long_fault)
-
-    @property
-    def real_time_holds(self) -> bool:
-        """Whether all clocks stay within the error bound, so that the history must respect real-time order
-        (rule T5).
-        """
-        return CLOCK_BEYOND not in self.fault_kinds
 
 
 def draw_options(
@@ -927,9 +825,3 @@ def _draw_client(seed: int, *, sql: bool) -> ClientOptions:
         "extended": derive(seed, "options/extended").choice(EXTENDED_SHARES) if sql else 0.0,
     }
     return msgspec.convert(drawn, ClientOptions)
-
-
-def calm(options: WorldOptions) -> NetworkOptions:
-    """Return the network options to use once the faults have ended: modest delays, and no loss or corruption."""
-    network = options.network
-    return NetworkOptions(latency_mean_us=min(network.latency_mean_us, 1_000), regions_us=network.regions_us)
