@@ -4,6 +4,7 @@ Each run enables only some kinds of faults. This is swarm testing (Groce et al.,
 faults finds bugs that a run with all of them hides. The command line limits the categories of faults, and the seed
 decides which of those are used, and how often.
 
+A new workload is a row of `_WORKLOAD_SHARES`, and a new fault, action or stress is a row of `_FEATURES`.
 `txndb.sim.world_options` defines the record of the options. Its names can also be imported from here.
 """
 
@@ -13,12 +14,14 @@ from random import Random
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import ClusterSettings
 from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.resources.limits import CATALOG_LEASE_US, OUTCOME_TTL_US
 from txndb.sim.clients import ClientOptions
+from txndb.sim.features import Feature, Request, add_kind, with_action, with_fault, with_values
 from txndb.sim.machine.clocks import ClockOptions
 from txndb.sim.machine.iosim import IoOptions
 from txndb.sim.machine.network import NetworkOptions
@@ -90,19 +93,23 @@ APPLICATION: Final = "application"
 APPLICATION_SHARE: Final = 0.08
 YIELD_DELAYS_MS: Final = (0, 0, 1, 1, 10, 100)
 """The values from which a seed picks `txndb.reader_yield_after` for its clients."""
-SQL_WORKLOADS: Final = (
-    *_FIRST_SQL_WORKLOADS,
-    *LOCK_WORKLOADS,
-    PATHS,
-    BATCHES,
-    ANALYTICS,
-    MIGRATIONS,
-    READERS,
-    SNAPSHOTS,
-    APPLICATION,
-    ORDERED_IDS,
-    PARENTS,
-)
+_WORKLOAD_SHARES: Final = {
+    PATHS: PATHS_SHARE,
+    BATCHES: BATCHES_SHARE,
+    ANALYTICS: ANALYTICS_SHARE,
+    MIGRATIONS: MIGRATIONS_SHARE,
+    READERS: READERS_SHARE,
+    SNAPSHOTS: SNAPSHOTS_SHARE,
+    APPLICATION: APPLICATION_SHARE,
+    ORDERED_IDS: ORDERED_IDS_SHARE,
+    PARENTS: PARENTS_SHARE,
+}
+"""The workloads that a share of the seeds selects, each from the random stream of its name.
+
+If a seed selects several, it runs `APPLICATION` or else the first. A new row at the end therefore takes no seed from
+the others in this table.
+"""
+SQL_WORKLOADS: Final = (*_FIRST_SQL_WORKLOADS, *LOCK_WORKLOADS, *_WORKLOAD_SHARES)
 """The workloads that need the real SQL database."""
 SQL_WORKLOADS_SHARE: Final = 0.6
 CHANGES_ITS_SCHEMA: Final = "ddl"
@@ -250,6 +257,8 @@ AGED_SHARE: Final = 0.2
 WIRE_SHARE: Final = 0.85
 POSTGRES_18_SHARE: Final = 0.25
 REAL_PERIODS_SHARE: Final = 0.04
+_PERIODS_STREAM: Final = "options/periods"
+_RARE_STREAM: Final = "options/rare"
 LONG_FAULTS: Final = frozenset(
     {
         "kill",
@@ -341,353 +350,42 @@ def draw_options(
         wire_share=WIRE_SHARE if sql else 0.0,
         is_aged=derive(seed, "options/age").random() < AGED_SHARE if is_aged is None else is_aged,
     )
-    options = _with_churn(options, always=faults != "all") if sql and CHURN in allowed else options
-    options = _with_later_actions(options) if sql and DATABASE in allowed else options
-    options = _with_rare(options, used) if rare else options
-    options = _with_subscription(_with_stream(options)) if sql and DATABASE in allowed else options
-    options = (
-        _with_group(options, always=colocates) if sql and (colocates or DATABASE in allowed) else options
+    request = Request(
+        sql=sql,
+        allowed=allowed,
+        used=used,
+        names_categories=faults != "all",
+        overrides={
+            _RARE_STREAM: rare,
+            _PERIODS_STREAM: real_periods,
+            COLOCATE: colocates or None,
+            REFERENCE: colocates or None,
+        },
     )
-    options = _with_processor_time(options) if sql else options
-
-    if sql and (colocates or DATABASE in allowed):
-        options = _with_reference_table(options, always=colocates)
-    options = _with_template_copies(options) if sql and DATABASE in allowed else options
-    options = _with_mistakes(options) if sql and DATABASE in allowed else options
-    options = _with_falling_bound(options) if sql and "clock" in allowed else options
-    if not sql:
-        return options
-    options = _with_mode(_with_regions(options, used))
-    options = _with_lock_races(options) if "net" in allowed else options
-    options = _with_real_periods(options, wanted=real_periods, may_back_up=DATABASE in allowed)
-    return _for_application(options) if options.workload == APPLICATION else options
+    for feature in _FEATURES:
+        options = feature.apply(options, request)
+    return options
 
 
-def _for_application(options: WorldOptions) -> WorldOptions:
-    """Leave out what gives errors by design, such as overload, early lock escalation and clocks beyond their bound."""
-    rng = derive(options.seed, "options/application")
-    return msgspec.structs.replace(
-        options,
-        clients=options.clients + 4,
-        client_timeout_us=50_000_000,
-        client=msgspec.structs.replace(options.client, dawdle_max_us=ClientOptions().dawdle_max_us),
-        fault_kinds=tuple(kind for kind in options.fault_kinds if kind != CLOCK_BEYOND),
-        database_kinds=tuple(kind for kind in options.database_kinds if kind != COLOCATE),
-        first_version=max(options.first_version, Since.METADATA_LOCKS - 1),
-        postgres18=rng.random() < 0.5 and options.first_version == BINARY_VERSION,
-        outcome_ttl_us=OUTCOME_TTL_US,
-        stresses=tuple(name for name in ("few_probes", "pieces", "slow_leases") if rng.random() < 0.3),
-        validate_every_event=False,
-    )
-
-
-def _with_lock_races(options: WorldOptions) -> WorldOptions:
-    """Add repeated elections to some runs. The parents workload always gets them, often with `lock_races`."""
-    rng = derive(options.seed, REELECTIONS)
-    if rng.random() >= REELECTIONS_SHARE and options.workload != PARENTS:
-        return options
-    if options.workload == PARENTS and rng.random() < 0.6:
-        names = ("late_answers", "hasty_drops", "small", "pieces")
-        options = msgspec.structs.replace(
-            options,
-            stresses=tuple(name for name in names if rng.random() < 0.6),
-            raft=msgspec.structs.replace(options.raft, **QUICK_ELECTIONS)
-            if not options.network.regions_us
-            else options.raft,
-        )
-    weight = max(1, len(options.fault_kinds))
-    return msgspec.structs.replace(options, fault_kinds=options.fault_kinds + (REELECTIONS,) * weight)
-
-
-def _with_mode(options: WorldOptions) -> WorldOptions:
-    """Use the mode postgres18 in some runs of the current cluster version."""
-    is_drawn = derive(options.seed, "options/mode").random() < POSTGRES_18_SHARE
-    return msgspec.structs.replace(options, postgres18=is_drawn and options.first_version == BINARY_VERSION)
-
-
-def _with_real_periods(options: WorldOptions, *, wanted: bool | None, may_back_up: bool) -> WorldOptions:
-    """Give some runs the timeouts and limits of production, a fault that outlasts them, and a backup schedule."""
-    rng = derive(options.seed, "options/periods")
-    is_drawn = rng.random() < REAL_PERIODS_SHARE
-    if not (is_drawn if wanted is None else wanted):
-        return options
-    can_schedule = may_back_up and options.first_version >= Since.JOBS and options.real_time_holds
-    return msgspec.structs.replace(
-        options,
-        real_periods=True,
-        catalog_lease_us=CATALOG_LEASE_US,
-        outcome_ttl_us=OUTCOME_TTL_US,
-        raft=RaftOptions(reserve_bytes=options.raft.reserve_bytes),
-        clock=msgspec.structs.replace(options.clock, bound_window_us=ClockOptions().bound_window_us),
-        settings=ClusterSettings(),
-        stresses=(),
-        long_fault_us=rng.choice(LONG_FAULT_DURATIONS_US),
-        schedules_backups=rng.random() < 0.5 and can_schedule,
-        long_fault=rng.choice(sorted(LONG_FAULTS.intersection(options.fault_kinds)) or [""]),
-    )
+# --- the choices that every run makes
 
 
 def _draw_sql_workload(rng: Random, seed: int, *, sql: bool) -> str:
     """Draw a workload that needs the real SQL database, or return "" for none."""
-    drawn = ""
-    if rng.random() < SQL_WORKLOADS_SHARE and sql:
-        # DDL has double weight, as it is the most at risk
-        drawn = rng.choice((*_FIRST_SQL_WORKLOADS, CHANGES_ITS_SCHEMA))
+    is_drawn = rng.random() < SQL_WORKLOADS_SHARE
+    if not sql:
+        return ""
+    # DDL has double weight, as it is the most at risk.
+    drawn = rng.choice((*_FIRST_SQL_WORKLOADS, CHANGES_ITS_SCHEMA)) if is_drawn else ""
+    for workload in (APPLICATION, *_WORKLOAD_SHARES):
+        if derive(seed, workload).random() < _WORKLOAD_SHARES[workload]:
+            return workload
     locks = derive(seed, "options/locks")
-    if sql and derive(seed, APPLICATION).random() < APPLICATION_SHARE:
-        return APPLICATION
-    if sql and derive(seed, PATHS).random() < PATHS_SHARE:
-        return PATHS
-    if sql and derive(seed, BATCHES).random() < BATCHES_SHARE:
-        return BATCHES
-    if sql and derive(seed, ANALYTICS).random() < ANALYTICS_SHARE:
-        return ANALYTICS
-    if sql and derive(seed, MIGRATIONS).random() < MIGRATIONS_SHARE:
-        return MIGRATIONS
-    if sql and derive(seed, READERS).random() < READERS_SHARE:
-        return READERS
-    if sql and derive(seed, SNAPSHOTS).random() < SNAPSHOTS_SHARE:
-        return SNAPSHOTS
-    if sql and derive(seed, ORDERED_IDS).random() < ORDERED_IDS_SHARE:
-        return ORDERED_IDS
-    if sql and derive(seed, PARENTS).random() < PARENTS_SHARE:
-        return PARENTS
-    return locks.choice(LOCK_WORKLOADS) if sql and locks.random() < LOCK_WORKLOADS_SHARE else drawn
-
-
-def _with_later_actions(options: WorldOptions) -> WorldOptions:
-    """Randomly enable the optional features of a run, such as background jobs, hash sharding and rolling upgrades."""
-    return _with_jobs(_with_sharding(_with_versions(_with_machines(_with_late_write(_with_feed(options))))))
-
-
-def _with_jobs(options: WorldOptions) -> WorldOptions:
-    """In some runs, enable the operator action that starts background jobs and disrupts their nodes.
-
-    The run's cluster version must support jobs, and its clocks must stay within the error bound.
-    """
-    is_drawn = derive(options.seed, JOB).random() < JOB_SHARE and LATE_WRITE not in options.database_kinds
-    if not is_drawn or options.first_version < Since.JOBS or not options.real_time_holds:
-        return options
-    return msgspec.structs.replace(
-        options,
-        database_kinds=options.database_kinds + (JOB,) * max(1, len(options.database_kinds)),
-        database_every_us=min(options.database_every_us, 600_000),
-    )
-
-
-def _with_stream(options: WorldOptions) -> WorldOptions:
-    """Add a replication slot to some runs. Like a snapshot, it depends on clocks that keep their bound."""
-    is_possible = options.first_version >= Since.LOGICAL_REPLICATION and options.real_time_holds
-    return msgspec.structs.replace(
-        options, streams=is_possible and derive(options.seed, "options/stream").random() < STREAM_SHARE
-    )
-
-
-def _with_subscription(options: WorldOptions) -> WorldOptions:
-    """Add a subscription to some runs that can have a slot, and in which no other action controls the jobs."""
-    is_possible = options.first_version >= Since.LOGICAL_REPLICATION and options.real_time_holds
-    is_drawn = derive(options.seed, "options/subscription").random() < SUBSCRIPTION_SHARE
-    return msgspec.structs.replace(
-        options, subscribes=is_possible and is_drawn and JOB not in options.database_kinds
-    )
-
-
-def _with_machines(options: WorldOptions) -> WorldOptions:
-    """Let the nodes of some larger clusters share three machines."""
-    shares = options.nodes > 3 and derive(options.seed, "options/machines").random() < 0.25
-    return msgspec.structs.replace(options, shares_machines=shares)
-
-
-def _with_group(options: WorldOptions, *, always: bool) -> WorldOptions:
-    """Co-locate the tables of some runs whose cluster version has groups."""
-    is_drawn = always or derive(options.seed, COLOCATE).random() < COLOCATE_SHARE
-    if not is_drawn or options.first_version < Since.GROUPS:
-        return options
-    return msgspec.structs.replace(
-        options,
-        database_kinds=options.database_kinds + (COLOCATE,) * max(1, len(options.database_kinds) // 2),
-        database_every_us=min(options.database_every_us, 600_000),
-    )
-
-
-def _with_processor_time(options: WorldOptions) -> WorldOptions:
-    """Let the replicas' work seem to take processor time in some runs, so that placement acts on it (rule N10)."""
-    if derive(options.seed, "processor time").random() >= PROCESSOR_TIME_SHARE:
-        return options
-    return msgspec.structs.replace(options, clock=msgspec.structs.replace(options.clock, work_us=1_000))
-
-
-def _with_reference_table(options: WorldOptions, *, always: bool) -> WorldOptions:
-    """Add a reference table to some runs whose cluster version has them."""
-    is_drawn = always or derive(options.seed, REFERENCE).random() < REFERENCE_SHARE
-    if not is_drawn or options.first_version < Since.REFERENCE_TABLES:
-        return options
-    return msgspec.structs.replace(
-        options,
-        database_kinds=options.database_kinds + (REFERENCE,) * max(1, len(options.database_kinds) // 2),
-        database_every_us=min(options.database_every_us, 400_000),
-    )
-
-
-def _with_mistakes(options: WorldOptions) -> WorldOptions:
-    """Bring back lost rows in some runs. That copies from a snapshot, as for a template."""
-    is_possible = options.first_version >= Since.TEMPLATE_COPIES and options.real_time_holds
-    if not is_possible or derive(options.seed, MISTAKE).random() >= MISTAKE_SHARE:
-        return options
-    return msgspec.structs.replace(
-        options,
-        database_kinds=options.database_kinds + (MISTAKE,) * max(1, len(options.database_kinds) // 2),
-        database_every_us=min(options.database_every_us, 600_000),
-    )
-
-
-def _with_template_copies(options: WorldOptions) -> WorldOptions:
-    """Copy the database in some runs of the bank workload. Like any snapshot, a copy needs clocks in their bound."""
-    is_possible = (
-        options.workload == "bank"
-        and options.first_version >= Since.TEMPLATE_COPIES
-        and options.real_time_holds
-    )
-    if not is_possible or derive(options.seed, TEMPLATE).random() >= TEMPLATE_SHARE:
-        return options
-    return msgspec.structs.replace(
-        options,
-        database_kinds=options.database_kinds + (TEMPLATE,) * max(1, len(options.database_kinds) // 2),
-        database_every_us=min(options.database_every_us, 600_000),
-    )
-
-
-def _with_sharding(options: WorldOptions) -> WorldOptions:
-    """Add hash-sharded indexes to some runs whose cluster version has them."""
-    if derive(options.seed, SHARD).random() >= SHARD_SHARE or options.first_version < Since.HASH_SHARDING:
-        return options
-    return msgspec.structs.replace(
-        options,
-        database_kinds=options.database_kinds + (SHARD,) * max(1, len(options.database_kinds) // 2),
-        database_every_us=min(options.database_every_us, 600_000),
-    )
-
-
-def _with_feed(options: WorldOptions) -> WorldOptions:
-    """Add COPY, NOTIFY and stale reads to some runs, unless clocks may break their bound."""
-    if derive(options.seed, "options/feed").random() >= 0.15 or not options.real_time_holds:
-        return options
-    return msgspec.structs.replace(options, database_kinds=options.database_kinds + FEED_KINDS)
-
-
-def _with_late_write(options: WorldOptions) -> WorldOptions:
-    """In some runs, enable the operator action that races a delayed write against a new constraint.
-
-    A race takes seconds, and needs a quorum while the writer's gateway is cut off. These runs therefore start their
-    actions early, and inject other faults rarely.
-    """
-    if derive(options.seed, LATE_WRITE).random() >= 0.1 or SCHEMA_RACE in options.database_kinds:
-        return options
-    return msgspec.structs.replace(
-        options,
-        database_kinds=options.database_kinds + (LATE_WRITE,) * max(1, len(options.database_kinds)),
-        database_every_us=min(options.database_every_us, 300_000),
-        catalog_lease_us=RACE_LEASE_US,
-        fault_every_us=2 * UNDISTURBED_EVERY_US,
-    )
-
-
-def _with_versions(options: WorldOptions) -> WorldOptions:
-    """Add a rolling upgrade to some runs. It starts below version 3 only if the run needs no feature of that
-    version."""
-    rng = derive(options.seed, "options/versions")
-    if rng.random() >= 0.15:
-        return options
-    is_basic = (
-        options.workload in WORKLOADS
-        and not options.churn_kinds
-        and NEEDS_VICTIM.isdisjoint(options.fault_kinds)
-        and set(options.database_kinds) <= set(DATABASE_KINDS)
-    )
-    return msgspec.structs.replace(
-        options,
-        first_version=rng.randrange(1 if is_basic and not options.shares_machines else 3, BINARY_VERSION),
-        database_kinds=(*options.database_kinds, "upgrade"),
-    )
-
-
-def _with_churn(options: WorldOptions, *, always: bool) -> WorldOptions:
-    """Add churn, with timeouts so short that the cluster repairs, merges and checks ranges within a run."""
-    rng = derive(options.seed, "options/churn")
-    if rng.random() < 0.5 and not always:
-        return options
-    # Raising the clock error bound needs every member, and no node is admitted until it is raised (rule T1).
-    raises = not {MOVED, CLOCK_BEYOND}.isdisjoint(options.fault_kinds)
-    drawn = [
-        kind
-        for kind in CHURN_KINDS
-        if rng.random() < 0.7 and not (raises and kind in ("join", "decommission"))
-    ]
-    loss = ("lose",) if rng.random() < 0.4 and not raises else ()
-    return msgspec.structs.replace(
-        options,
-        fault_kinds=options.fault_kinds + loss,
-        churn_kinds=tuple(kind for kind in drawn or ["move"] for _ in range(CHURN_KINDS[kind])),
-        churn_every_us=rng.choice((150_000, 400_000)),
-        settings=ClusterSettings(
-            node_dead_after=rng.choice((2_000_000, 4_000_000)),
-            snapshot_rate=rng.choice((200_000, ClusterSettings().snapshot_rate)),
-            range_split_load=100_000,
-            range_merge_after=rng.choice((1, 500_000)),
-            consistency_check_interval=rng.choice((0, 4_000_000)),
-        ),
-    )
-
-
-def _with_falling_bound(options: WorldOptions) -> WorldOptions:
-    """In some runs, raise the clock error bound now and then, and let it fall within a second (rule A4)."""
-    rng = derive(options.seed, BOUND_RAISED)
-    if rng.random() >= BOUND_RAISED_SHARE or not options.real_time_holds:
-        return options
-    return msgspec.structs.replace(
-        options,
-        fault_kinds=options.fault_kinds + (BOUND_RAISED,) * max(1, len(options.fault_kinds) // 2),
-        clock=msgspec.structs.replace(options.clock, bound_window_us=rng.choice((1, 300_000, 1_000_000))),
-    )
-
-
-def _with_regions(options: WorldOptions, used: tuple[str, ...]) -> WorldOptions:
-    """Put the machines of some runs into three regions. A round trip stays well below the election timeout."""
-    rng = derive(options.seed, "options/regions")
-    if rng.random() >= REGIONS_SHARE:
-        return options
-    most_us = min(REGION_DELAY_US_MAX, options.raft.election_min_us // 10)
-    a, b, c = (rng.randrange(most_us // 5, most_us) for _ in range(3))
-    faults = [kind for category, kind in REGION_FAULTS.items() if category in used]
-    return msgspec.structs.replace(
-        options,
-        network=msgspec.structs.replace(options.network, regions_us=((0, a, b), (a, 0, c), (b, c, 0))),
-        fault_kinds=(*options.fault_kinds, *faults * REGION_FAULT_WEIGHT),
-    )
+    return locks.choice(LOCK_WORKLOADS) if locks.random() < LOCK_WORKLOADS_SHARE else drawn
 
 
 def _is_small(nodes: int, clients: int, seconds: float) -> bool:
     return nodes <= SMALL_NODES and clients <= SMALL_CLIENTS and seconds <= SMALL_SECONDS
-
-
-def _with_rare(options: WorldOptions, used: tuple[str, ...]) -> WorldOptions:
-    """Add rare faults to some runs, with the settings that they need to take effect."""
-    rng = derive(options.seed, "options/rare")
-    drawn = {
-        kind: weight
-        for category, faults in RARE_FAULTS.items()
-        for kind, weight in faults.items()
-        if rng.random() < 0.25 and category in used
-    }
-    if not drawn:
-        return options
-    every_us = max(options.fault_every_us, UNDISTURBED_EVERY_US if "first_commit" in drawn else 0)
-    return msgspec.structs.replace(
-        options,
-        fault_kinds=(*options.fault_kinds, *(kind for kind, weight in drawn.items() for _ in range(weight))),
-        fault_every_us=every_us,
-        raft=msgspec.structs.replace(options.raft, **SHORT_LOGS),
-    )
 
 
 def _draw_kinds(rng: Random, seed: int, used: tuple[str, ...], *, sql: bool) -> list[str]:
@@ -810,9 +508,9 @@ def _draw_raft(rng: Random) -> RaftOptions:
         append_bytes_max=rng.choice((1, 1, 2_000, usual.append_bytes_max)),
         **rng.choice((QUICK_ELECTIONS, WIDE_ELECTIONS, {})),
     )
-    drawn = msgspec.structs.replace(drawn, log_bytes_max=4 * drawn.segment_bytes)
+    drawn = replace(drawn, log_bytes_max=4 * drawn.segment_bytes)
     short = drawn.keep_entries < usual.keep_entries
-    return msgspec.structs.replace(drawn, keep_bytes=100 * drawn.keep_entries if short else usual.keep_bytes)
+    return replace(drawn, keep_bytes=100 * drawn.keep_entries if short else usual.keep_bytes)
 
 
 def _draw_client(seed: int, *, sql: bool) -> ClientOptions:
@@ -825,3 +523,251 @@ def _draw_client(seed: int, *, sql: bool) -> ClientOptions:
         "extended": derive(seed, "options/extended").choice(EXTENDED_SHARES) if sql else 0.0,
     }
     return msgspec.convert(drawn, ClientOptions)
+
+
+# --- optional features
+
+
+def _add_churn(options: WorldOptions, rng: Random, request: Request) -> WorldOptions:
+    """Add churn, with timeouts so short that the cluster repairs, merges and checks ranges within a run."""
+    if rng.random() < 0.5 and not request.names_categories:
+        return options
+    # Raising the clock error bound needs every member, and no node is admitted until it is raised (rule T1).
+    raises = not {MOVED, CLOCK_BEYOND}.isdisjoint(options.fault_kinds)
+    drawn = [
+        kind
+        for kind in CHURN_KINDS
+        if rng.random() < 0.7 and not (raises and kind in ("join", "decommission"))
+    ]
+    loss = ("lose",) if rng.random() < 0.4 and not raises else ()
+    return replace(
+        options,
+        fault_kinds=options.fault_kinds + loss,
+        churn_kinds=tuple(kind for kind in drawn or ["move"] for _ in range(CHURN_KINDS[kind])),
+        churn_every_us=rng.choice((150_000, 400_000)),
+        settings=ClusterSettings(
+            node_dead_after=rng.choice((2_000_000, 4_000_000)),
+            snapshot_rate=rng.choice((200_000, ClusterSettings().snapshot_rate)),
+            range_split_load=100_000,
+            range_merge_after=rng.choice((1, 500_000)),
+            consistency_check_interval=rng.choice((0, 4_000_000)),
+        ),
+    )
+
+
+def _add_feed(options: WorldOptions, rng: Random, request: Request) -> WorldOptions:
+    return replace(options, database_kinds=options.database_kinds + FEED_KINDS)
+
+
+def _add_upgrade(options: WorldOptions, rng: Random, request: Request) -> WorldOptions:
+    """Add a rolling upgrade. It starts below version 3 only if the run needs no feature of that version."""
+    is_basic = (
+        options.workload in WORKLOADS
+        and not options.churn_kinds
+        and NEEDS_VICTIM.isdisjoint(options.fault_kinds)
+        and set(options.database_kinds) <= set(DATABASE_KINDS)
+    )
+    return replace(
+        options,
+        first_version=rng.randrange(1 if is_basic and not options.shares_machines else 3, BINARY_VERSION),
+        database_kinds=(*options.database_kinds, "upgrade"),
+    )
+
+
+def _add_rare_faults(options: WorldOptions, rng: Random, request: Request) -> WorldOptions:
+    """Add rare faults to some runs, with the settings that they need to take effect."""
+    drawn = {
+        kind: weight
+        for category, faults in RARE_FAULTS.items()
+        for kind, weight in faults.items()
+        if rng.random() < 0.25 and category in request.used
+    }
+    if not drawn:
+        return options
+    every_us = max(options.fault_every_us, UNDISTURBED_EVERY_US if "first_commit" in drawn else 0)
+    return replace(
+        options,
+        fault_kinds=(*options.fault_kinds, *(kind for kind, weight in drawn.items() for _ in range(weight))),
+        fault_every_us=every_us,
+        raft=replace(options.raft, **SHORT_LOGS),
+    )
+
+
+def _add_processor_time(options: WorldOptions, rng: Random, request: Request) -> WorldOptions:
+    return replace(options, clock=replace(options.clock, work_us=1_000))
+
+
+def _add_falling_bound(options: WorldOptions, rng: Random, request: Request) -> WorldOptions:
+    """Raise the clock error bound now and then, and let it fall within a second (rule A4)."""
+    return replace(
+        options,
+        fault_kinds=add_kind(options.fault_kinds, BOUND_RAISED, 0.5),
+        clock=replace(options.clock, bound_window_us=rng.choice((1, 300_000, 1_000_000))),
+    )
+
+
+def _add_regions(options: WorldOptions, rng: Random, request: Request) -> WorldOptions:
+    """Put the machines into three regions. A round trip stays well below the election timeout."""
+    most_us = min(REGION_DELAY_US_MAX, options.raft.election_min_us // 10)
+    a, b, c = (rng.randrange(most_us // 5, most_us) for _ in range(3))
+    faults = [kind for category, kind in REGION_FAULTS.items() if category in request.used]
+    return replace(
+        options,
+        network=replace(options.network, regions_us=((0, a, b), (a, 0, c), (b, c, 0))),
+        fault_kinds=(*options.fault_kinds, *faults * REGION_FAULT_WEIGHT),
+    )
+
+
+def _add_lock_races(options: WorldOptions, rng: Random, request: Request) -> WorldOptions:
+    """Often add the stresses that make locks race with elections."""
+    if rng.random() >= 0.6:
+        return options
+    names = ("late_answers", "hasty_drops", "small", "pieces")
+    return replace(
+        options,
+        stresses=tuple(name for name in names if rng.random() < 0.6),
+        raft=options.raft if options.network.regions_us else replace(options.raft, **QUICK_ELECTIONS),
+    )
+
+
+def _use_real_periods(options: WorldOptions, rng: Random, request: Request) -> WorldOptions:
+    """Use the timeouts and limits of production, a fault that outlasts them, and often a backup schedule."""
+    can_schedule = (
+        DATABASE in request.allowed and options.first_version >= Since.JOBS and options.real_time_holds
+    )
+    return replace(
+        options,
+        real_periods=True,
+        catalog_lease_us=CATALOG_LEASE_US,
+        outcome_ttl_us=OUTCOME_TTL_US,
+        raft=RaftOptions(reserve_bytes=options.raft.reserve_bytes),
+        clock=replace(options.clock, bound_window_us=ClockOptions().bound_window_us),
+        settings=ClusterSettings(),
+        stresses=(),
+        long_fault_us=rng.choice(LONG_FAULT_DURATIONS_US),
+        schedules_backups=rng.random() < 0.5 and can_schedule,
+        long_fault=rng.choice(sorted(LONG_FAULTS.intersection(options.fault_kinds)) or [""]),
+    )
+
+
+def _suit_application(options: WorldOptions, rng: Random, request: Request) -> WorldOptions:
+    """Leave out what gives errors by design, such as overload, early lock escalation and clocks beyond their bound."""
+    return replace(
+        options,
+        clients=options.clients + 4,
+        client_timeout_us=50_000_000,
+        client=replace(options.client, dawdle_max_us=ClientOptions().dawdle_max_us),
+        fault_kinds=tuple(kind for kind in options.fault_kinds if kind != CLOCK_BEYOND),
+        database_kinds=tuple(kind for kind in options.database_kinds if kind != COLOCATE),
+        first_version=max(options.first_version, Since.METADATA_LOCKS - 1),
+        postgres18=rng.random() < 0.5 and options.first_version == BINARY_VERSION,
+        outcome_ttl_us=OUTCOME_TTL_US,
+        stresses=tuple(name for name in ("few_probes", "pieces", "slow_leases") if rng.random() < 0.3),
+        validate_every_event=False,
+    )
+
+
+_FEATURES: Final = (
+    Feature("options/churn", None, _add_churn, CHURN),
+    Feature("options/feed", 0.15, _add_feed, DATABASE, needs_real_time=True),
+    # A delayed write races against a new constraint. That takes seconds, and needs a quorum while the writer's gateway
+    # is cut off, so these runs start their actions early and inject other faults rarely.
+    Feature(
+        LATE_WRITE,
+        0.1,
+        with_action(
+            LATE_WRITE,
+            weight=1,
+            every_us=300_000,
+            catalog_lease_us=RACE_LEASE_US,
+            fault_every_us=2 * UNDISTURBED_EVERY_US,
+        ),
+        DATABASE,
+        only_if=lambda options: SCHEMA_RACE not in options.database_kinds,
+    ),
+    # The nodes of a larger cluster share three machines, on each of which a range may have only one vote (rule G16).
+    Feature(
+        "options/machines",
+        0.25,
+        with_values(shares_machines=True),
+        DATABASE,
+        only_if=lambda options: options.nodes > 3,
+    ),
+    # This row chooses the first cluster version, so every row with `since` comes after it.
+    Feature("options/versions", 0.15, _add_upgrade, DATABASE),
+    Feature(SHARD, SHARD_SHARE, with_action(SHARD), DATABASE, since=Since.HASH_SHARDING),
+    # The action disrupts the job's node, so it stays out of the quiet runs that a late write needs.
+    Feature(
+        JOB,
+        JOB_SHARE,
+        with_action(JOB, weight=1),
+        DATABASE,
+        since=Since.JOBS,
+        needs_real_time=True,
+        only_if=lambda options: LATE_WRITE not in options.database_kinds,
+    ),
+    Feature(_RARE_STREAM, None, _add_rare_faults, needs_sql=False),
+    # A replication slot feeds a copy of a second bank.
+    Feature(
+        "options/stream",
+        STREAM_SHARE,
+        with_values(streams=True),
+        DATABASE,
+        since=Since.LOGICAL_REPLICATION,
+        needs_real_time=True,
+    ),
+    # A subscription needs a slot, and no other action may control the jobs.
+    Feature(
+        "options/subscription",
+        SUBSCRIPTION_SHARE,
+        with_values(subscribes=True),
+        DATABASE,
+        since=Since.LOGICAL_REPLICATION,
+        needs_real_time=True,
+        only_if=lambda options: JOB not in options.database_kinds,
+    ),
+    Feature(COLOCATE, COLOCATE_SHARE, with_action(COLOCATE), DATABASE, since=Since.GROUPS),
+    # The replicas' work seems to take processor time, so that placement acts on it (rule N10).
+    Feature("processor time", PROCESSOR_TIME_SHARE, _add_processor_time),
+    Feature(
+        REFERENCE,
+        REFERENCE_SHARE,
+        with_action(REFERENCE, every_us=400_000),
+        DATABASE,
+        since=Since.REFERENCE_TABLES,
+    ),
+    Feature(
+        TEMPLATE,
+        TEMPLATE_SHARE,
+        with_action(TEMPLATE),
+        DATABASE,
+        since=Since.TEMPLATE_COPIES,
+        needs_real_time=True,
+        only_if=lambda options: options.workload == "bank",
+    ),
+    # Lost rows are copied back from a snapshot, as for a template.
+    Feature(
+        MISTAKE,
+        MISTAKE_SHARE,
+        with_action(MISTAKE),
+        DATABASE,
+        since=Since.TEMPLATE_COPIES,
+        needs_real_time=True,
+    ),
+    Feature(BOUND_RAISED, BOUND_RAISED_SHARE, _add_falling_bound, "clock", needs_real_time=True),
+    Feature("options/regions", REGIONS_SHARE, _add_regions),
+    Feature("options/mode", POSTGRES_18_SHARE, with_values(postgres18=True), since=BINARY_VERSION),
+    # A lock that one leader has taken away must not come back under a later one (rule Y2).
+    Feature(REELECTIONS, REELECTIONS_SHARE, with_fault(REELECTIONS, weight=1), "net", always_for=PARENTS),
+    # This row shares the stream of the one before, and its share of 1 skips the number that selected that one.
+    Feature(REELECTIONS, 1.0, _add_lock_races, "net", only_if=lambda options: options.workload == PARENTS),
+    # The last two rows undo some of the earlier changes.
+    Feature(_PERIODS_STREAM, REAL_PERIODS_SHARE, _use_real_periods),
+    Feature(
+        "options/application",
+        None,
+        _suit_application,
+        only_if=lambda options: options.workload == APPLICATION,
+    ),
+)
+"""The optional features of a run. Each row sees the options that the earlier ones have left, so the order matters."""
