@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from support import ROOT
+from bench.support import ROOT
 
 DATABASE = "postgres"  # asyncpg's suite expects this name, and the others accept any
 REPORT = "report.xml"

@@ -25,9 +25,10 @@ from xml.etree import ElementTree
 
 import click
 import psycopg
-from client_suite_list import DATABASE, REPORT, REQUIREMENTS, ROOT, SUITES, VERSIONS, Suite
-from support.clusters import temporary_cluster
-from support.postgres import behaving_as, find_postgres, not_installed, temporary_postgres
+
+from bench.client_suite_list import DATABASE, REPORT, REQUIREMENTS, ROOT, SUITES, VERSIONS, Suite
+from bench.support.clusters import temporary_cluster
+from bench.support.postgres import behaving_as, find_postgres, not_installed, temporary_postgres
 
 SUITE_TIMEOUT_S = 3600
 # SQLAlchemy appends the driver and the server's version to the name of each test class.

@@ -18,10 +18,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from support.clusters import pids_of, read_metrics, temporary_cluster
-from support.processor import processor_ms, settle
-from support.transactions import PGBENCH, SPLIT, WORKLOADS, execute, load, run
-
+from bench.support.clusters import pids_of, read_metrics, temporary_cluster
+from bench.support.processor import processor_ms, settle
+from bench.support.transactions import PGBENCH, SPLIT, WORKLOADS, execute, load, run
 from txndb.tools.localcluster import LocalCluster, LocalNode
 
 BENCH = Path(__file__).resolve().parent
@@ -41,7 +40,7 @@ TIMEOUT_S = 60
 
 @contextmanager
 def counted_cluster(source: Path) -> Iterator[list[LocalNode]]:
-    """Run three instrumented nodes (see `counted_node.py`) from the checkout `source`, and yield them.
+    """Run three instrumented nodes (see `support/counted_node.py`) from the checkout `source`, and yield them.
 
     They are in the order of `ROLES`: the first one holds all leases.
     """
@@ -50,7 +49,7 @@ def counted_cluster(source: Path) -> Iterator[list[LocalNode]]:
         counters = cluster.directory / f"node{number}" / "counters"
         return cluster.define_node(
             ["--locality", f"role={ROLES[number - 1]}"],
-            prefix=[sys.executable, str(BENCH / "counted_node.py"), str(counters)],
+            prefix=[sys.executable, str(BENCH / "support" / "counted_node.py"), str(counters)],
             environment={"PYTHONPATH": str(source)},
         )
 

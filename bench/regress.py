@@ -28,10 +28,10 @@ from typing import NamedTuple, TextIO
 import psycopg
 from psycopg import pq
 from psycopg.conninfo import make_conninfo
-from regress_scripts import RECONNECT, SETUP, Statement, read_statements, scheduled_files
-from support.postgres import behaving_as, temporary_postgres
-from support.transactions import execute
 
+from bench.regress_scripts import RECONNECT, SETUP, Statement, read_statements, scheduled_files
+from bench.support.postgres import behaving_as, temporary_postgres
+from bench.support.transactions import execute
 from txndb.errors.sqlstate import SqlState
 from txndb.tools.localcluster import LocalCluster
 

@@ -17,50 +17,52 @@ import sys
 import time
 from pathlib import Path
 
-from support import ROOT
-from support.postgres import program
-from support.publish import replace_between, text_around
-
+from bench.support import ROOT
+from bench.support.postgres import program
+from bench.support.publish import replace_between, text_around
 from txndb.releases.versions import RELEASE
 
 PAGE = ROOT / "docs" / "performance.md"
 DETAILS_PAGE = ROOT / "docs" / "architecture" / "measurements.md"
 OUTPUTS = ROOT / "build" / "bench"
 BENCHMARKS = {
-    "continuity": "continuity.py --rounds 4",
-    "hosts": "hosts.py",
-    "ratios": "ratios.py select insert update hot tpcb transfer oltp_read_write-committed",
-    "scaleout": "scaleout.py --workloads tenants keys",
-    "processes": "processes.py",
-    "everyday": "everyday.py",
-    "shop": "queries.py shop --nodes 1 3",
-    "tpch": "queries.py tpch --columnar auto off --change 1",
+    "continuity": "cluster/continuity.py --rounds 4",
+    "hosts": "transactions/hosts.py",
+    "ratios": "transactions/ratios.py select insert update hot tpcb transfer oltp_read_write-committed",
+    "scaleout": "cluster/scaleout.py --workloads tenants keys",
+    "processes": "transactions/processes.py",
+    "everyday": "queries/everyday.py",
+    "shop": "queries/queries.py shop --nodes 1 3",
+    "tpch": "queries/queries.py tpch --columnar auto off --change 1",
 }
 """The command for each marker of `PAGE`."""
 DETAILS = {
-    "aged": "aged.py",
-    "sentences": "vectors.py --data sentences",
-    "scale": "scale.py --nodes 3 10 30 100",
+    "aged": "size/aged.py",
+    "sentences": "queries/vectors.py --data sentences",
+    "scale": "cluster/scale.py --nodes 3 10 30 100",
 }
 """The command for each marker of `DETAILS_PAGE`."""
 UNPUBLISHED = {
-    "large": "large.py --rows 1000000",
-    "real sizes": "realsizes.py",
-    "spread": "spread.py tpch",
-    "analytics": "analytics.py",
-    "passes": "duckdb_passes.py",
-    "clustered": "vectors.py --data clustered",
-    "unclustered": "vectors.py --data unclustered",
-    "replication": "replication.py",
-    "subscriptions": "subscriptions.py",
-    "placement": "placement.py",
-    "overload": "overload.py --nodes 3 --workloads select update tpcb --pairs select:select select:scan update:update",
-    "scale of tpcc": "scale_tpcc.py",
-    "sharding": "sharding.py",
-    "catalog": "catalog.py",
-    "driver": "driver.py",
-    "tls": "tls.py 5",
-    "costs": "costs.py",
+    "large": "size/large.py --rows 1000000",
+    "real sizes": "size/realsizes.py",
+    "spread": "queries/spread.py tpch",
+    "analytics": "queries/analytics.py",
+    "passes": "queries/duckdb_passes.py",
+    "clustered": "queries/vectors.py --data clustered",
+    "unclustered": "queries/vectors.py --data unclustered",
+    "replication": "cluster/replication.py",
+    "subscriptions": "cluster/subscriptions.py",
+    "placement": "cluster/placement.py",
+    "overload": (
+        "transactions/overload.py --nodes 3 --workloads select update tpcb "
+        "--pairs select:select select:scan update:update"
+    ),
+    "scale of tpcc": "cluster/scale_tpcc.py",
+    "sharding": "transactions/sharding.py",
+    "catalog": "size/catalog.py",
+    "driver": "clients/driver.py",
+    "tls": "transactions/tls.py 5",
+    "costs": "queries/costs.py",
 }
 """Further benchmarks that `--only` can run. The manual has no tables of them."""
 

@@ -11,13 +11,10 @@
 | `transactions` | the pgbench, sysbench and TPC-C workloads |
 | `simple_queries` | a client that does not prepare its statements |
 | `delay` | a proxy that imitates the network between hosts |
+| `counted_node` | a node that counts its messages and calls, for `ledger.py` |
 | `publish` | the tables of the manual, which only `report.py` writes |
-
-Importing this package also makes `tests.support` importable.
 """
 
-import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-sys.path.append(str(ROOT))

@@ -7,7 +7,7 @@ import subprocess
 import tempfile
 from typing import NamedTuple
 
-from support.postgres import program
+from bench.support.postgres import program
 
 
 class Workload(NamedTuple):

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import psycopg
 
-from support.delay import delayed
+from bench.support.delay import delayed
 from tests.support.postgres.server import (
     NOT_INSTALLED,
     behaving_as,

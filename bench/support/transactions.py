@@ -10,9 +10,9 @@ from typing import NamedTuple
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
-from support.pgbench import Workload, finish, load_pgbench_tables, start, start_pgbench
-from support.rounds import alternate
-from support.simple_queries import SimpleClient
+from bench.support.pgbench import Workload, finish, load_pgbench_tables, start, start_pgbench
+from bench.support.rounds import alternate
+from bench.support.simple_queries import SimpleClient
 from txndb.tools.bench import measure
 from txndb.tools.bench_client import Client, open_connection
 from txndb.tools.tpcc.inputs import Scale

@@ -52,7 +52,7 @@ OPTIMIZER_PASSES: Final = frozenset(
         "unused_columns",
     )
 )
-"""The allowed optimizer passes. Each speeds up queries, as `bench/duckdb_passes.py` shows, and is tested by
+"""The allowed optimizer passes. Each speeds up queries, as `bench/queries/duckdb_passes.py` shows, and is tested by
 `tests/fuzz/test_duckdb_passes.py`.
 """
 DEFAULT_CONNECTION: Final = duckdb.default_connection()

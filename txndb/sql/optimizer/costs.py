@@ -1,7 +1,7 @@
 """The cost model. A cost is an estimate of microseconds of work, summed over all nodes.
 
-The costs of requests, rows and operators follow the measurements of `bench/costs.py`. The charges for locks, spilling,
-user-defined functions and the risk of a wrong estimate are not measured, but chosen by judgment.
+The costs of requests, rows and operators follow the measurements of `bench/queries/costs.py`. The charges for locks,
+spilling, user-defined functions and the risk of a wrong estimate are not measured, but chosen by judgment.
 """
 
 from __future__ import annotations
