@@ -78,8 +78,13 @@ def bind_from(binder: BindsQueries, items: tuple[ast.FromItem, ...], scope: Scop
     plan: Logical | None = None
     for item in items:
         names = scope.sibling()
-        lateral = Scope(scope)
-        right = bind_item(binder, item, names, lateral if plan is not None and may_be_lateral(item) else None)
+        # An unreferenced CTE is bound after the whole list, and must not see the items that follow its own.
+        earlier = scope.sibling()
+        lateral = Scope(earlier)
+        is_lateral = plan is not None and may_be_lateral(item)
+        if is_lateral:
+            earlier.merge(scope)
+        right = bind_item(binder, item, names, lateral if is_lateral else None)
         scope.merge(names)
         plan = right if plan is None else joined(binder.st, JoinKind.INNER, plan, right, [], lateral)
     return plan if plan is not None else ValuesRows((), ((),))
