@@ -60,10 +60,11 @@ def is_definition(statement: Derivation) -> bool:
 
 
 def _is_ordered(statement: Derivation) -> bool:
-    """Whether a query has an ORDER BY outside all parentheses."""
+    """Whether a query has an ORDER BY outside all parentheses. WITH TIES leaves the order of the ties open."""
     query = statement.children[0].children[0]
-    lists = [child for child in query.children if child.symbol == "run{tail}"]
-    return any(tail.children[0].symbol == "ORDER" for tails in lists for _, tail in tails.items())
+    tails = [tail for child in query.children if child.symbol == "run{tail}" for _, tail in child.items()]
+    has_ties = any(str(tail).endswith("WITH TIES") for tail in tails)
+    return any(tail.children[0].symbol == "ORDER" for tail in tails) and not has_ties
 
 
 def _in_function(statement: Derivation, node: Node) -> Node:

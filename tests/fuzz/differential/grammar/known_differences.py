@@ -62,6 +62,8 @@ _PATTERNS: Final = {
         r"other rows: .*GROUP BY [^;]*(ROLLUP|CUBE|GROUPING SETS) [^;]*"
         r"((?P<key>outside\.\w+)\b.* ORDER BY [^;]*(?P=key)\b.* (FETCH|LIMIT|OFFSET) )"
         r"|other rows: .*(?P<subquery>\(SELECT [^()]*\)).* GROUP BY [^;]*(ROLLUP|CUBE|GROUPING SETS) [^;]*(?P=subquery)"
+        r"|other rows: .*\([^()]*(?P<operand>outside\.\w+)\b.* "
+        r"GROUP BY [^;]*(ROLLUP|CUBE|GROUPING SETS) [^;]*(?P=operand)\b"
     ),
     "* always includes the columns of SEARCH and CYCLE": (
         r"(42601 instead of success: each \w+ query must|other column types:) .* (SEARCH|CYCLE) .*\((TABLE|SELECT \*)"
@@ -71,6 +73,12 @@ _PATTERNS: Final = {
     ),
     "ALTER CONSTRAINT without a clause needs a foreign key": (
         r"42809 instead of success: .*is not a foreign key .* ALTER CONSTRAINT \w+[,;]"
+    ),
+    "a view gives an untyped constant a collation": r"other rows: .*CREATE VIEW .*COLLATION FOR \(('[^']*'|NULL)\)",
+    "an empty slice can be assigned": r"success instead of 2202E: .*\[[^\]]*:[^\]]*\] = ",
+    "VARIADIC needs a variadic function": r"42804 instead of success: VARIADIC argument must be an array",
+    "a function in FROM runs although another table is empty": (
+        r"22023 instead of success: cannot call \w+ on .* FROM [^;]*, jsonb?_\w+\("
     ),
     "DETACH PARTITION … CONCURRENTLY adds no check": (
         r"(other rows|success instead of 23514): .*DETACH PARTITION \S+ CONCURRENTLY"
