@@ -37,6 +37,7 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.functions.extensions import EXTENSIONS
 from txndb.sql.types.core import CUBE, TSQUERY, TSVECTOR, USER_TYPES, type_by_oid, type_extension, type_owner
+from txndb.sql.types.index_methods import GIST
 from txndb.sql.types.search.dictionaries import UNACCENT
 
 D = TypeVar("D")
@@ -146,7 +147,7 @@ def _on_extension(source: Address, name: str) -> Edge:
 
 def _of_operator_classes(source: Address, table: TableDesc, index: IndexDesc) -> Iterator[Edge]:
     yield from (_on_extension(source, one.extension) for one in index.classes if one.extension)
-    for column in table.columns if index.method == "gist" and not index.opclasses else ():
+    for column in table.columns if index.method == GIST.name and not index.opclasses else ():
         if column.position in index.columns:
             type_ = type_by_oid(column.type_oid)
             if type_.category != "R" and type_ not in (TSVECTOR, TSQUERY, CUBE):

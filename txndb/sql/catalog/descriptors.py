@@ -53,7 +53,8 @@ from txndb.sql.types.core import (
     SqlType,
     type_by_oid,
 )
-from txndb.sql.types.operator_classes import CLASSES, VECTOR_METHODS, OperatorClass
+from txndb.sql.types.index_methods import BTREE, INDEX_METHODS, IndexMethod, Storage
+from txndb.sql.types.operator_classes import CLASSES, OperatorClass
 from txndb.sql.types.postgres_versions import DatabaseVersions
 
 FIRST_USER_ID: Final = 16384
@@ -244,16 +245,6 @@ def column_type(column: ColumnDesc | KeyPart) -> SqlType:
 
 HEAP: Final = 2
 """The oid of the only table access method."""
-INDEX_METHODS: Final = {
-    "btree": 403,
-    "hash": 405,
-    "gist": 783,
-    "gin": 2742,
-    "brin": 3580,
-    "hnsw": 14208,
-    "ivfflat": 14209,
-}
-"""The index access methods and their oids in pg_am."""
 PATTERN_CLASSES: Final = {"text_pattern_ops": 4217, "varchar_pattern_ops": 4218, "bpchar_pattern_ops": 4219}
 INDEX_COMMENT: Final = "description"
 """The recorded option that holds the comment on a constraint's index. Its field `comment` belongs to the constraint."""
@@ -287,8 +278,8 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     deferral: str = ""
     """For a DEFERRABLE UNIQUE constraint, "i" or "d" for INITIALLY IMMEDIATE or DEFERRED. Duplicates may exist until
     the check, so the entries are stored like those of a non-unique index, and `unique` is False."""
-    method: str = "btree"
-    """The declared method. How the index is stored depends on its operator classes."""
+    method: str = BTREE.name
+    """The name of the declared method. How the index is stored also depends on its operator classes."""
     opclasses: tuple[str, ...] = msgspec.field(default=(), name="classes")
     """The operator class of each column, for an inverted index (`executor.indexes.inverted`) or a vector index
     (`executor.indexes.vector_index`). An index without them is ordered by its columns."""
@@ -327,12 +318,16 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
         return self.object_id or oid_of(self.id)
 
     @property
+    def access_method(self) -> IndexMethod:
+        return INDEX_METHODS[self.method]
+
+    @property
     def classes(self) -> list[OperatorClass]:
         return [CLASSES[self.method, name] for name in self.opclasses]
 
     @property
     def of_vectors(self) -> bool:
-        return self.method in VECTOR_METHODS
+        return self.access_method.storage is Storage.VECTORS
 
     @property
     def inputs(self) -> tuple[int, ...]:
@@ -610,7 +605,7 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
         """Whether an index is stored in the table's group (rules N1 and N5)."""
         if self.group is None or index.columns[0] != self.primary.columns[0]:
             return False
-        is_plain = index.method == "btree" and not (index.buckets or index.opclasses or index.operators)
+        is_plain = index.method == BTREE.name and not (index.buckets or index.opclasses or index.operators)
         return is_plain and self.has_group_key
 
     def sharding_of(self, index: IndexDesc) -> Sharding | None:

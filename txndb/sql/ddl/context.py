@@ -46,6 +46,7 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.physical import Plan
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import SqlType
+from txndb.sql.types.index_methods import BTREE
 from txndb.txn.api import KV, ReadView, Txn
 
 T = TypeVar("T", bound=Owned)
@@ -275,7 +276,7 @@ class DdlContext:
         for index in indexes:
             self.discard_keys(known.get(index.id) or table.location_of(index))
             # Releases 0.15 and 0.16 filled the index of an exclusion constraint in the place of a plain one.
-            plain = replace(index, method="btree", operators=())
+            plain = replace(index, method=BTREE.name, operators=())
             if index.operators and isinstance(stored, TableDesc) and stored.is_colocated(plain):
                 self.discard_keys(stored.location_of(plain))
 

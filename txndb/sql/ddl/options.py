@@ -16,7 +16,6 @@ from txndb.releases.versions import Since
 from txndb.sql.binder.scalar.collations import find_collation
 from txndb.sql.catalog.descriptors import (
     HEAP,
-    INDEX_METHODS,
     PATTERN_CLASSES,
     ColumnDesc,
     DatabaseDesc,
@@ -33,6 +32,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.ast.objects import BUCKET_COUNT
 from txndb.sql.system.builtin import type_facts
 from txndb.sql.types.core import type_by_oid
+from txndb.sql.types.index_methods import BTREE, INDEX_METHODS, UNSUPPORTED_METHODS
 
 T = TypeVar("T", TableDesc, IndexDesc, ColumnDesc, SequenceDesc, TypeDesc, DatabaseDesc)
 _STORAGE_LETTERS: Final = {
@@ -85,7 +85,7 @@ def with_parameters(c: DdlContext, desc: T, change: ast.SetOptions) -> T:
 
 
 def _check_may_shard(c: DdlContext, index: IndexDesc) -> None:
-    if index.method != "btree" or index.operators:
+    if index.method != BTREE.name or index.operators:
         what = "an exclusion constraint" if index.operators else f'access method "{index.method}"'
         raise FeatureNotSupportedError(
             f"{what} does not support hash sharding",
@@ -100,7 +100,7 @@ def with_storage(c: DdlContext, desc: T, storage: ast.Storage) -> T:
     An index's place follows from its columns, whatever that clause says (rule N8).
     """
     named_group(c, storage.tablespace)
-    if storage.method in (*INDEX_METHODS, "spgist"):
+    if storage.method in (*INDEX_METHODS, *UNSUPPORTED_METHODS):
         raise sql_error(
             SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
             f'access method "{storage.method}" is not of type TABLE',

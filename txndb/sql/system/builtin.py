@@ -19,7 +19,6 @@ import msgspec
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.descriptors import (
-    INDEX_METHODS,
     PATTERN_CLASSES,
     PG_CATALOG_OID,
     ROOT_ROLE_ID,
@@ -62,7 +61,8 @@ from txndb.sql.types.core import (
     type_extension,
 )
 from txndb.sql.types.core import INTERNAL as INTERNAL_TYPE
-from txndb.sql.types.operator_classes import CLASSES, VECTOR_METHODS
+from txndb.sql.types.index_methods import BTREE, INDEX_METHODS
+from txndb.sql.types.operator_classes import CLASSES
 from txndb.sql.types.representations import ValueKind
 
 INTERNAL: Final = 12
@@ -612,20 +612,20 @@ def pg_opclass(view: View) -> Iterator[Row]:
     """List the operator classes: each type's default B-tree class, the pattern classes, and those of other methods."""
     unlisted = view.unlisted
     rows = [
-        (oid, "btree", name, family, type_oid, True, type_extension(type_oid))
+        (oid, BTREE, name, family, type_oid, True, type_extension(type_oid))
         for oid, name, family, type_oid, _ in OPERATOR_CLASSES
         if type_extension(type_oid) not in unlisted
     ]
     listed = (one for one in CLASSES.values() if one.extension not in unlisted)
     rows += [(c.oid, c.method, c.name, 0, c.type_oid, c.is_default, c.extension) for c in listed]
     rows += [
-        (oid, "btree", name, 0, 1042 if "bpchar" in name else 25, False, "")
+        (oid, BTREE, name, 0, 1042 if "bpchar" in name else 25, False, "")
         for name, oid in PATTERN_CLASSES.items()
     ]
     for oid, method, name, family, type_oid, usual, extension in rows:
         yield {
             "oid": oid,
-            "opcmethod": INDEX_METHODS[method],
+            "opcmethod": method.oid,
             "opcname": name,
             "opcnamespace": member_namespace(view, extension),
             "opcowner": ROOT_ROLE_ID,
@@ -639,7 +639,7 @@ def pg_opfamily(view: View) -> Iterator[Row]:
     for oid, name in sorted({family: name for _, _, family, _, name in OPERATOR_CLASSES if family}.items()):
         yield {
             "oid": oid,
-            "opfmethod": 403,
+            "opfmethod": BTREE.oid,
             "opfname": name,
             "opfnamespace": PG_CATALOG_OID,
             "opfowner": ROOT_ROLE_ID,
@@ -648,9 +648,9 @@ def pg_opfamily(view: View) -> Iterator[Row]:
 
 def pg_am(view: View) -> Iterator[Row]:
     yield {"oid": 2, "amname": "heap", "amtype": "t"}
-    for name, oid in INDEX_METHODS.items():
-        if name not in VECTOR_METHODS or "vector" not in view.unlisted:
-            yield {"oid": oid, "amname": name, "amtype": "i"}
+    for method in INDEX_METHODS.values():
+        if method.extension not in view.unlisted:
+            yield {"oid": method.oid, "amname": method.name, "amtype": "i"}
 
 
 LANGUAGES: Final = {"internal": INTERNAL, "sql": 14, "plpgsql": 13540}

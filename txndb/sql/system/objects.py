@@ -22,7 +22,6 @@ from txndb.sql.catalog.descriptors import (
     ALWAYS_NULL,
     FIRST_USER_ID,
     HEAP,
-    INDEX_METHODS,
     PATTERN_CLASSES,
     PG_CATALOG_OID,
     PUBLIC,
@@ -180,7 +179,7 @@ def pg_class(view: View) -> Iterator[Row]:
                 "relhassubclass": bool(table.strategy and table.child_ids),
                 "relispartition": bool(index.parent_id),
                 "relowner": table.owner_id,
-                "relam": INDEX_METHODS[index.method],
+                "relam": index.access_method.oid,
                 "reltablespace": tablespace_oid(table, index),
                 "relnatts": len(index.columns) + len(index.include),
                 "relpersistence": "t" if view.catalog.is_temporary(table) else "p",
@@ -418,7 +417,7 @@ def _key_option(table: TableDesc, index: IndexDesc, name: str, at: int) -> int:
 
 
 def _default_class(index: IndexDesc, column: ColumnDesc) -> int:
-    of_method = default_class(index.method, type_by_oid(column.type_oid))
+    of_method = default_class(index.access_method, type_by_oid(column.type_oid))
     return of_method.oid if of_method else btree_class(column.type_oid)
 
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from txndb.sql.binder.modify.targets import simple_source
 from txndb.sql.binder.query.views import query_of_view
 from txndb.sql.binder.scope import BindContext
-from txndb.sql.catalog.descriptors import INDEX_METHODS, ROOT_ROLE_ID, TableDesc, ViewDesc
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, TableDesc, ViewDesc
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
@@ -21,35 +21,28 @@ from txndb.sql.parse.keywords import words
 from txndb.sql.system.functions import find_index
 from txndb.sql.types.context import DEFAULT_CONTEXT
 from txndb.sql.types.core import BOOL, INT2, INT4, OID, REGCLASS, TEXT
+from txndb.sql.types.index_methods import INDEX_METHODS, IndexMethod
 
 _OF_METHODS: Final = words("can_order can_unique can_multi_col can_exclude can_include")
 _OF_INDEXES: Final = words("clusterable index_scan bitmap_scan backward_scan")
-_OF_ORDERS: Final = words("asc desc nulls_first nulls_last")
-_OF_COLUMNS: Final = _OF_ORDERS | words("orderable distance_orderable returnable search_array search_nulls")
-_PROPERTIES: Final = {
-    "btree": _OF_METHODS | _OF_INDEXES | words("orderable returnable search_array search_nulls"),
-    "hash": words("can_exclude index_scan bitmap_scan backward_scan"),
-    "gist": words("can_multi_col can_exclude can_include clusterable index_scan bitmap_scan search_nulls"),
-    "gin": words("can_multi_col bitmap_scan"),
-    "brin": words("can_multi_col bitmap_scan search_nulls"),
-}
-"""The properties that are true for each of PostgreSQL's access methods. pgvector's methods use `_OF_VECTORS`."""
-_OF_VECTORS: Final = words("index_scan distance_orderable")
+_OF_COLUMNS: Final = words("distance_orderable returnable search_array search_nulls")
+"""These three list the flags of `IndexMethod` by the function that reports them."""
+_OF_ORDERS: Final = words("orderable asc desc nulls_first nulls_last")
 _EVENT_BITS: Final = {"UPDATE": 4, "INSERT": 8, "DELETE": 16}
 
 
-def _has(method: str, name: str, known: frozenset[str]) -> bool | None:
-    return name.lower() in _PROPERTIES.get(method, _OF_VECTORS) if name.lower() in known else None
+def _has(method: IndexMethod, name: str, known: frozenset[str]) -> bool | None:
+    return getattr(method, name.lower()) if name.lower() in known else None
 
 
 def _of_method(context: CatalogContext, oid: int, name: str) -> bool | None:
-    method = next((method for method, known in INDEX_METHODS.items() if known == oid), None)
+    method = next((method for method in INDEX_METHODS.values() if method.oid == oid), None)
     return None if method is None else _has(method, name, _OF_METHODS)
 
 
 def _of_index(context: CatalogContext, oid: int, name: str) -> bool | None:
     found = find_index(context, oid)
-    return None if found is None else _has(found[1].method, name, _OF_INDEXES)
+    return None if found is None else _has(found[1].access_method, name, _OF_INDEXES)
 
 
 def _of_column(context: CatalogContext, oid: int, number: int, name: str) -> bool | None:
@@ -61,8 +54,10 @@ def _of_column(context: CatalogContext, oid: int, number: int, name: str) -> boo
     index = found[1]
     if at >= len(index.columns):  # a column of INCLUDE
         return {"returnable": True, "orderable": False, "distance_orderable": False}.get(name)
-    if name not in _OF_ORDERS or index.method != "btree":
-        return _has(index.method, name, _OF_COLUMNS)
+    if name not in _OF_ORDERS:
+        return _has(index.access_method, name, _OF_COLUMNS)
+    if name == "orderable" or not index.access_method.can_order:
+        return index.access_method.can_order
     down = index.descending[at]
     nulls_first = down != (at in index.reversed_nulls)
     return {"asc": not down, "desc": down, "nulls_first": nulls_first, "nulls_last": not nulls_first}[name]

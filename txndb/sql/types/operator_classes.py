@@ -1,4 +1,4 @@
-"""The operator classes of the index methods gin, gist, hnsw and ivfflat. Descriptors store their names."""
+"""The operator classes of the index methods that are not stored in column order. Descriptors store their names."""
 
 from __future__ import annotations
 
@@ -9,13 +9,12 @@ from txndb.releases.versions import Since
 from txndb.sql.types import core as t
 from txndb.sql.types.core import SqlType
 from txndb.sql.types.embeddings import DISTANCES
-
-VECTOR_METHODS: Final = ("hnsw", "ivfflat")
+from txndb.sql.types.index_methods import GIN, GIST, HNSW, IVFFLAT, IndexMethod
 
 
 class OperatorClass(NamedTuple):
     oid: int
-    method: str
+    method: IndexMethod
     name: str
     type_oid: int
     family: str
@@ -67,43 +66,45 @@ _SCALARS: Final = (
 def _all() -> Iterator[OperatorClass]:
     make = OperatorClass
     old = Since.SCHEMA_OBJECTS
-    yield make(10064, "gin", "array_ops", t.ANYARRAY.oid, "array", ("@>", "&&"), since=old)
-    yield make(10090, "gin", "jsonb_ops", t.JSONB.oid, "jsonb", _KEYS, since=old)
-    yield make(10091, "gin", "jsonb_path_ops", t.JSONB.oid, "jsonb paths", ("@>",), False, since=old)
-    yield make(10073, "gin", "tsvector_ops", t.TSVECTOR.oid, "lexemes", ("@@",), since=old)
-    yield make(14200, "gin", "gin_trgm_ops", t.TEXT.oid, "trigrams", _LIKE, False, "pg_trgm", old)
-    yield make(14201, "gist", "gist_trgm_ops", t.TEXT.oid, "trigrams", _LIKE, False, "pg_trgm")
-    yield make(10072, "gist", "tsvector_ops", t.TSVECTOR.oid, "lexemes", ("@@",))
-    yield make(10078, "gist", "range_ops", 3831, "range", _OVERLAPS)
-    yield make(10082, "gist", "multirange_ops", 4537, "range", _OVERLAPS)
-    yield make(10017, "gist", "inet_ops", t.INET.oid, "scalar", ("=",), False)
+    yield make(10064, GIN, "array_ops", t.ANYARRAY.oid, "array", ("@>", "&&"), since=old)
+    yield make(10090, GIN, "jsonb_ops", t.JSONB.oid, "jsonb", _KEYS, since=old)
+    yield make(10091, GIN, "jsonb_path_ops", t.JSONB.oid, "jsonb paths", ("@>",), False, since=old)
+    yield make(10073, GIN, "tsvector_ops", t.TSVECTOR.oid, "lexemes", ("@@",), since=old)
+    yield make(14200, GIN, "gin_trgm_ops", t.TEXT.oid, "trigrams", _LIKE, False, "pg_trgm", old)
+    yield make(14201, GIST, "gist_trgm_ops", t.TEXT.oid, "trigrams", _LIKE, False, "pg_trgm")
+    yield make(10072, GIST, "tsvector_ops", t.TSVECTOR.oid, "lexemes", ("@@",))
+    yield make(10078, GIST, "range_ops", 3831, "range", _OVERLAPS)
+    yield make(10082, GIST, "multirange_ops", 4537, "range", _OVERLAPS)
+    yield make(10017, GIST, "inet_ops", t.INET.oid, "scalar", ("=",), False)
     spatial = Since.SPATIAL_TYPES
-    yield make(10061, "gist", "point_ops", t.POINT.oid, "point", ("~=", "<<", ">>", "?|"), since=spatial)
+    yield make(10061, GIST, "point_ops", t.POINT.oid, "point", ("~=", "<<", ">>", "?|"), since=spatial)
     yield make(
-        14205, "gist", "gist_cube_ops", t.CUBE.oid, "cube", ("&&", "@>", "<@", "="), True, "cube", spatial
+        14205, GIST, "gist_cube_ops", t.CUBE.oid, "cube", ("&&", "@>", "<@", "="), True, "cube", spatial
     )
     paths = ("<@", "@>", "=", "~")
-    yield make(14204, "gist", "gist_ltree_ops", t.LTREE.oid, "ltree", paths, True, "ltree", Since.LTREE)
-    for at, (method, prefix) in enumerate((("gin", ""), ("gist", "gist_"))):
-        yield make(14202 + at, method, f"{method}_hstore_ops", t.HSTORE.oid, "hstore", _KEYS, True, "hstore")
+    yield make(14204, GIST, "gist_ltree_ops", t.LTREE.oid, "ltree", paths, True, "ltree", Since.LTREE)
+    for at, (method, prefix) in enumerate(((GIN, ""), (GIST, "gist_"))):
+        yield make(
+            14202 + at, method, f"{method.name}_hstore_ops", t.HSTORE.oid, "hstore", _KEYS, True, "hstore"
+        )
         for oid, one in enumerate(_SCALARS, 14300 + 100 * at):
             name = f"{prefix}{one.name.removeprefix('any')}_ops"
-            yield make(oid, method, name, one.oid, "scalar", ("=",), True, f"btree_{method}")
-    for at, method in enumerate(VECTOR_METHODS):
+            yield make(oid, method, name, one.oid, "scalar", ("=",), True, f"btree_{method.name}")
+    for at, method in enumerate((HNSW, IVFFLAT)):
         for oid, (symbol, metric) in enumerate(DISTANCES.items(), 14210 + 10 * at):
             name = f"vector_{metric}_ops"
-            is_default = (method, metric) == ("ivfflat", "l2")
+            is_default = method is IVFFLAT and metric == "l2"
             yield make(oid, method, name, t.VECTOR.oid, "vector", (symbol,), is_default, "vector")
             name = f"halfvec_{metric}_ops"
             since = Since.HALF_VECTORS
             yield make(oid + 4, method, name, t.HALFVEC.oid, "vector", (symbol,), False, "vector", since)
 
 
-CLASSES: Final = {(one.method, one.name): one for one in _all()}
-"""The classes by method and name."""
+CLASSES: Final = {(one.method.name, one.name): one for one in _all()}
+"""The classes by the name of their method and their own name."""
 
 
-def default_class(method: str, type_: SqlType) -> OperatorClass | None:
+def default_class(method: IndexMethod, type_: SqlType) -> OperatorClass | None:
     return next(
-        (c for c in CLASSES.values() if c.method == method and c.is_default and c.accepts(type_)), None
+        (c for c in CLASSES.values() if c.method is method and c.is_default and c.accepts(type_)), None
     )

@@ -17,6 +17,7 @@ from txndb.sql.ddl.index_data.index_columns import computing_virtual
 from txndb.sql.executor.indexes.vector_index import CENTROID_CODE_MAX, is_angular, quantize
 from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.types.embeddings import Array, load, numpy
+from txndb.sql.types.index_methods import HNSW
 
 CENTROID_BYTES_MAX: Final = 256 * 1024
 """The size limit for an index's centroids, which are stored in the table's descriptor."""
@@ -45,7 +46,7 @@ async def with_centroids(
     if rows < DIVIDED_ROWS_MIN:
         return replace(index, centroids=())
     asked = dict(one.split("=", 1) for one in recorded(index).get("reloptions", ())).get("lists", "100")
-    lists = isqrt(rows) if index.method == "hnsw" else int(STORAGE_PARAMETERS["lists"].parse(asked))
+    lists = isqrt(rows) if index.method == HNSW.name else int(STORAGE_PARAMETERS["lists"].parse(asked))
     lists = min(lists, LISTS_MAX, rows // LIST_ROWS_MIN, CENTROID_BYTES_MAX // (4 + size), len(sample))
     centroids = await _k_means(load(b"".join(sample)).reshape(-1, size), lists, is_angular(index))
     return replace(index, centroids=tuple(quantize(one, CENTROID_CODE_MAX) for one in centroids))

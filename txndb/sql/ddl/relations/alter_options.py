@@ -90,7 +90,7 @@ async def set_persistence(c: DdlContext, table: TableDesc, action: ast.SetPersis
 def clustering_index(table: TableDesc, name: str | None) -> IndexDesc | None:
     """Return the named index, or raise 0A000 if it does not order all rows."""
     index = _index(table, name)
-    if index and (index.where >= 0 or index.method not in ("btree", "gist")):
+    if index and (index.where >= 0 or not index.access_method.clusterable):
         raise FeatureNotSupportedError(f'cannot cluster "{table.name}" on this index')
     return index
 

@@ -23,7 +23,7 @@ from txndb.sql.ddl.relations.create import (
     numbered_apart,
     second_primary_key,
 )
-from txndb.sql.ddl.relations.indexes import create_index, without_gist_class
+from txndb.sql.ddl.relations.indexes import create_index, without_class
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.exclusion import Exclusion
 from txndb.sql.executor.spill.sizes import rows_bytes
@@ -31,6 +31,7 @@ from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
 from txndb.sql.parse.column_names import output_name
+from txndb.sql.types.index_methods import BTREE, GIST, INDEX_METHODS, IndexMethod, Storage
 
 
 async def create_table_with_exclusions(c: DdlContext, node: ast.CreateTable) -> str:
@@ -85,7 +86,7 @@ async def add_temporal_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey
     index = ast.CreateIndex(
         ast.Name(()),
         tuple(ast.IndexElement(ast.ColumnRef((name,))) for name in node.columns),
-        method="gist",
+        method=GIST.name,
         include=node.include,
         storage=node.storage,
     )
@@ -96,20 +97,28 @@ async def add_temporal_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey
     )
 
 
+def _checked_method(c: DdlContext, node: ast.Exclude) -> IndexMethod:
+    """Return the index method of an exclusion constraint. Raise if it cannot enforce the constraint."""
+    c.needs("exclusion constraints", node.pos)
+    name = node.index.method
+    method = INDEX_METHODS.get(name)
+    if method is None or not method.can_exclude:
+        raise FeatureNotSupportedError(
+            f"exclusion constraints USING {name} are not supported", position=node.pos
+        )
+    c.needs(f"exclusion constraints USING {name}", node.pos, method.exclusion_since or method.since)
+    if method.storage is Storage.ORDERED and set(node.operators) != {"="}:
+        raise sql_error(
+            SqlState.WRONG_OBJECT_TYPE, f"an exclusion constraint USING {name} supports only the = operator"
+        )
+    return method
+
+
 async def add_exclusion(
     c: DdlContext, table: TableDesc, node: ast.Exclude, temporal_key: str = ""
 ) -> TableDesc:
     """Return the table with the exclusion constraint added, after validating its rows."""
-    c.needs("exclusion constraints", node.pos)
-    method = node.index.method
-    if method not in ("btree", "hash", "gist"):
-        raise FeatureNotSupportedError(
-            f"exclusion constraints USING {method} are not supported", position=node.pos
-        )
-    if method != "gist" and set(node.operators) != {"="}:
-        raise sql_error(
-            SqlState.WRONG_OBJECT_TYPE, f"an exclusion constraint USING {method} supports only the = operator"
-        )
+    method = _checked_method(c, node)
     keys = [output_name(one.expr).replace("?column?", "expr") for one in node.index.elements]
     parts = [table.name, *numbered_apart([*keys, *node.index.include])]
     name = node.name or choose_name(c, table.schema_id, parts, "excl", table.constraint_names)
@@ -120,17 +129,17 @@ async def add_exclusion(
             plain,
             name=constraint_name(table, name, parts, "excl"),
             constraint=True,
-            method=method,
+            method=method.name,
             operators=node.operators,
             deferral=DEFERRALS[node.deferral],
             temporal_key=temporal_key,
         )
         return with_storage(c, index, node.index.storage)
 
-    ordered = replace(node.index, table=on, name=name, method="btree", storage=ast.Storage())
-    if method == "gist":
+    ordered = replace(node.index, table=on, name=name, method=BTREE.name, storage=ast.Storage())
+    if method.storage is not Storage.ORDERED:
         ordered = replace(
-            ordered, elements=tuple(without_gist_class(c, table, one) for one in ordered.elements)
+            ordered, elements=tuple(without_class(c, table, one, method) for one in ordered.elements)
         )
     await create_index(c, ordered, as_constraint)
     table = c.current(table)

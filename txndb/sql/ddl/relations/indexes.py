@@ -10,7 +10,7 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
 from txndb.sql.binder.scalar.collations import find_collation
-from txndb.sql.catalog.descriptors import INDEX_METHODS, ColumnDesc, IndexDesc, TableDesc, column_type
+from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, column_type
 from txndb.sql.catalog.inheritance import children_of
 from txndb.sql.catalog.key_versions import has_outdated_keys, without_key_version
 from txndb.sql.catalog.range_types import range_types
@@ -30,7 +30,8 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.column_names import output_name
 from txndb.sql.types.core import UNKNOWN, SqlType, is_user_range, type_by_oid
-from txndb.sql.types.operator_classes import CLASSES, VECTOR_METHODS, OperatorClass, default_class
+from txndb.sql.types.index_methods import BTREE, INDEX_METHODS, UNSUPPORTED_METHODS, IndexMethod, Storage
+from txndb.sql.types.operator_classes import CLASSES, OperatorClass, default_class
 from txndb.sql.types.ordering import compares
 from txndb.sql.types.safeguards import REFUSED_IN_KEYS, is_storable, stored_since
 from txndb.text.deferred_pattern import DeferredPattern
@@ -94,32 +95,31 @@ def _meaning(table: TableDesc, index: IndexDesc) -> tuple[object, ...]:
 def _check_method(c: DdlContext, node: ast.CreateIndex) -> None:
     if not node.nulls_distinct:
         c.needs("indexes with NULLS NOT DISTINCT", node.pos)
-    if node.method == "btree":
-        return
-    if node.method == "spgist":
+    if node.method in UNSUPPORTED_METHODS:
         raise FeatureNotSupportedError(f'access method "{node.method}" is not supported', position=node.pos)
-    if node.method not in INDEX_METHODS:
+    method = INDEX_METHODS.get(node.method)
+    if method is None:
         raise sql_error(SqlState.UNDEFINED_OBJECT, f'access method "{node.method}" does not exist')
-    is_new = node.method in ("gist", *VECTOR_METHODS)
-    c.needs(f"indexes USING {node.method}", node.pos, Since.INDEX_METHODS if is_new else Since.SCHEMA_OBJECTS)
-    for asked, what in (
-        (node.unique, "unique indexes"),
-        (node.include and node.method != "gist", "included columns"),
-        (node.method in ("hash", *VECTOR_METHODS) and len(node.elements) > 1, "multicolumn indexes"),
-        (any(e.descending or e.nulls for e in node.elements), "ASC/DESC and NULLS FIRST/LAST options"),
+    c.needs(f"indexes USING {method.name}", node.pos, method.since)
+    has_order = any(element.descending or element.nulls for element in node.elements)
+    for is_asked, is_supported, what in (
+        (node.unique, method.can_unique, "unique indexes"),
+        (node.include, method.can_include, "included columns"),
+        (len(node.elements) > 1, method.can_multi_col, "multicolumn indexes"),
+        (has_order, method.can_order, "ASC/DESC and NULLS FIRST/LAST options"),
     ):
-        if asked:
+        if is_asked and not is_supported:
             raise FeatureNotSupportedError(f'access method "{node.method}" does not support {what}')
 
 
 def classes_after(c: DdlContext, index: IndexDesc, table: TableDesc) -> tuple[str, ...]:
     """Return an index's operator classes after a column type change. Raise if it cannot index a new type."""
     names = ["" if one.is_default else one.name for one in index.classes] or [""] * len(index.columns)
-    return _classes(c, "btree" if index.operators else index.method, names, table, index.columns)
+    return _classes(c, BTREE if index.operators else index.access_method, names, table, index.columns)
 
 
 def _classes(
-    c: DdlContext, method: str, names: Sequence[str], table: TableDesc, positions: Sequence[int]
+    c: DdlContext, method: IndexMethod, names: Sequence[str], table: TableDesc, positions: Sequence[int]
 ) -> tuple[str, ...]:
     """Return the name of the operator class of each index column.
 
@@ -132,28 +132,30 @@ def _classes(
     for one in filter(None, found):
         c.needs(f'indexes with the operator class "{one.name}"', version=one.since)
         if one.extension == "btree_gin" and not c.catalog.extension(c.info.database_id, one.extension):
-            message = f'data type {type_by_oid(one.type_oid)} has no operator class for access method "gin"'
+            message = f'data type {type_by_oid(one.type_oid)} has no operator class for access method "{method.name}"'
             raise sql_error(
                 SqlState.UNDEFINED_OBJECT,
                 message,
                 hint="Specify an operator class, or run CREATE EXTENSION btree_gin.",
             )
-    if method in VECTOR_METHODS and types[0].typmod < 0:
+    if method.storage is Storage.VECTORS and types[0].typmod < 0:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "column does not have dimensions")
-    if method in VECTOR_METHODS and types[0].typmod > (most := DIMENSIONS_MAX[types[0].name]):
+    if method.storage is Storage.VECTORS and types[0].typmod > (most := DIMENSIONS_MAX[types[0].name]):
         raise sql_error(
             SqlState.PROGRAM_LIMIT_EXCEEDED,
-            f"column cannot have more than {most} dimensions for {method} index",
+            f"column cannot have more than {most} dimensions for {method.name} index",
         )
     return tuple(one.name for one in filter(None, found))
 
 
-def without_gist_class(c: DdlContext, table: TableDesc, element: ast.IndexElement) -> ast.IndexElement:
-    """Check and remove the GiST operator class of a column of an exclusion constraint, which is stored as a btree."""
+def without_class(
+    c: DdlContext, table: TableDesc, element: ast.IndexElement, method: IndexMethod
+) -> ast.IndexElement:
+    """Check and remove the operator class of a column of an exclusion constraint, which is stored as a btree."""
     if not element.opclass or _ORDERED.fullmatch(element.opclass):
         return element
     table, position, _ = _key_column(c, table, element)
-    found = _class_of(element.opclass, column_type(table.column_at(position)), "gist")
+    found = _class_of(element.opclass, column_type(table.column_at(position)), method)
     if found is not None and not found.is_default:
         raise FeatureNotSupportedError(
             f'exclusion constraints with the operator class "{found.name}" are not supported',
@@ -162,21 +164,22 @@ def without_gist_class(c: DdlContext, table: TableDesc, element: ast.IndexElemen
     return replace(element, opclass="")
 
 
-def _class_of(name: str, type_: SqlType, method: str) -> OperatorClass | None:
+def _class_of(name: str, type_: SqlType, method: IndexMethod) -> OperatorClass | None:
     """Look up and check the operator class `name` for an index column, or the type's default class if `name` is empty.
 
-    Return None for the methods btree, hash and brin, whose classes all just use the type's sort order.
+    Return None for a method with `Storage.ORDERED`, whose classes all just use the type's sort order.
     """
-    is_ordered = method in ("btree", "hash", "brin")
-    found = CLASSES.get((method, name)) if name else default_class(method, type_)
+    is_ordered = method.storage is Storage.ORDERED
+    found = CLASSES.get((method.name, name)) if name else default_class(method, type_)
     if not (compares(type_) or (found and not found.needs_order)) or not (name or found or is_ordered):
         raise sql_error(
             SqlState.UNDEFINED_OBJECT,
-            f'data type {type_.base} has no default operator class for access method "{method}"',
+            f'data type {type_.base} has no default operator class for access method "{method.name}"',
         )
     if name and not (_ORDERED.fullmatch(name) if is_ordered else found):
         raise sql_error(
-            SqlState.UNDEFINED_OBJECT, f'operator class "{name}" does not exist for access method "{method}"'
+            SqlState.UNDEFINED_OBJECT,
+            f'operator class "{name}" does not exist for access method "{method.name}"',
         )
     if name and not (found.accepts(type_) if found else _accepts(name.partition("_")[0], type_)):
         raise sql_error(
@@ -242,7 +245,8 @@ def _defined(c: DdlContext, old: TableDesc, node: ast.CreateIndex) -> tuple[Tabl
     if node.include:
         c.needs("indexes with INCLUDE", node.pos)
     include = tuple(_column(table, name).position for name in node.include)
-    classes = _classes(c, node.method, [element.opclass for element in node.elements], table, positions)
+    class_names = [element.opclass for element in node.elements]
+    classes = _classes(c, INDEX_METHODS[node.method], class_names, table, positions)
     return table, IndexDesc(
         0,
         node.name

@@ -23,6 +23,7 @@ from txndb.sql.executor.operators.scan import Fetcher, PageDecoder, Values, push
 from txndb.sql.executor.scans.bounds import BoundsCode
 from txndb.sql.executor.scans.scan_spec import Program
 from txndb.sql.types.embeddings import distance, load
+from txndb.sql.types.index_methods import HNSW
 from txndb.txn.api import ScanOptions, Span
 
 NEAREST_MAX: Final = 10_000
@@ -164,7 +165,7 @@ class VectorIndexScan(Operator):
     def _probes(self, x: ExecContext) -> int:
         """Return how many lists (clusters of vectors) to search, according to `ivfflat.probes` or `hnsw.ef_search`."""
         lists = self.index.lists
-        is_hnsw = self.index.index.method == "hnsw"
+        is_hnsw = self.index.index.method == HNSW.name
         asked = lists * x.env.hnsw_ef_search / EF_SEARCH_OF_ALL if is_hnsw else x.env.ivfflat_probes
         return ceil(max(asked, sqrt(lists)))
 
@@ -174,7 +175,7 @@ class VectorIndexScan(Operator):
         No fixed share of the lists gives a high recall on unclustered vectors. So an hnsw search doubles the number of
         lists until the farther half of them adds nothing near the top.
         """
-        is_hnsw = self.index.index.method == "hnsw"
+        is_hnsw = self.index.index.method == HNSW.name
         probes = ceil(self._probes(x) / 2) if is_hnsw else self._probes(x)
         best = await self._nearest_in(x, self.index.spans(query, probes), query, most)
         # With a filter, any of the candidates may be in the result.
