@@ -45,23 +45,11 @@ DETAILS = {
 UNPUBLISHED = {
     "large": "size/large.py --rows 1000000",
     "real sizes": "size/realsizes.py",
-    "spread": "queries/spread.py tpch",
-    "analytics": "queries/analytics.py",
     "passes": "queries/duckdb_passes.py",
     "clustered": "queries/vectors.py --data clustered",
     "unclustered": "queries/vectors.py --data unclustered",
-    "replication": "cluster/replication.py",
-    "subscriptions": "cluster/subscriptions.py",
     "placement": "cluster/placement.py",
-    "overload": (
-        "transactions/overload.py --nodes 3 --workloads select update tpcb "
-        "--pairs select:select select:scan update:update"
-    ),
-    "scale of tpcc": "cluster/scale_tpcc.py",
-    "sharding": "transactions/sharding.py",
     "catalog": "size/catalog.py",
-    "driver": "clients/driver.py",
-    "tls": "transactions/tls.py 5",
     "costs": "queries/costs.py",
 }
 """Further benchmarks that `--only` can run. The manual has no tables of them."""

@@ -8,7 +8,6 @@ from contextlib import contextmanager
 from pathlib import Path
 from urllib.request import urlopen
 
-from txndb.tools.keyring import Keyring
 from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
 
 
@@ -17,7 +16,6 @@ def temporary_cluster(
     nodes: int,
     options: Sequence[str] = (),
     *,
-    secure: bool = False,
     replicated: bool = True,
     define_node: Callable[[LocalCluster, int], LocalNode] = lambda cluster, number: cluster.define_node(),
 ) -> Iterator[LocalCluster]:
@@ -26,7 +24,7 @@ def temporary_cluster(
     If the nodes differ from each other, `define_node` defines the one with the given number, which counts from 1.
     """
     with tempfile.TemporaryDirectory(prefix="txndb-bench-") as directory:
-        cluster = LocalCluster(Path(directory), 0, options, Keyring(Path(directory)) if secure else None)
+        cluster = LocalCluster(Path(directory), 0, options)
         for number in range(1, nodes + 1):
             define_node(cluster, number)
         with cluster:

@@ -36,13 +36,11 @@ def load_pgbench_tables(url: str, scale: int) -> None:
     finish(start([str(program("pgbench")), "-i", "-q", "-s", str(scale), url]))
 
 
-def start_pgbench(
-    workload: Workload, url: str, *options: str, seconds: int, clients: int = 1
-) -> subprocess.Popen[str]:
+def start_pgbench(workload: Workload, url: str, *, seconds: int, clients: int) -> subprocess.Popen[str]:
     """Start a workload, with prepared statements and unlimited retries. `finish` must follow."""
     command = [str(program("pgbench")), "-n", "-M", "prepared", "--max-tries=0", "--random-seed=rand"]
     command += ["-b", workload.builtin] if workload.builtin else ["-f", "-"]
-    command += ["-T", str(seconds), "-c", str(clients), *options, url]
+    command += ["-T", str(seconds), "-c", str(clients), url]
     return start(command, workload.isolation, workload.script)
 
 
