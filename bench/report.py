@@ -39,6 +39,7 @@ BENCHMARKS = {
 DETAILS = {
     "aged": "size/aged.py",
     "sentences": "queries/vectors.py --data sentences",
+    "sequences": "transactions/sequences.py",
     "scale": "cluster/scale.py --nodes 3 10 30 100",
 }
 """The command for each marker of `DETAILS_PAGE`."""
