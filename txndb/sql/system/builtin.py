@@ -68,7 +68,7 @@ from txndb.sql.types.representations import ValueKind
 INTERNAL: Final = 12
 _HASHED_OIDS: Final = range(6400, 13500)
 
-# oid, name, operator family, type, name of the family
+# The default B-tree class of each ordered type: its oid, name, operator family, type, and the name of the family.
 OPERATOR_CLASSES: Final = (
     (1978, "int4_ops", 1976, 23, "integer_ops"),
     (1979, "int2_ops", 1976, 21, "integer_ops"),

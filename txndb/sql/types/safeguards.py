@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from txndb.sql.types.core import DEFINITIONS, USER_TYPES, Safeguard, SqlType, TypeDefinition
+from txndb.sql.types.core import DEFINITIONS, USER_TYPES, Precedence, Safeguard, SqlType, TypeDefinition
 
 
 def _definitions_with(safeguard: Safeguard) -> list[TypeDefinition]:
@@ -35,6 +35,10 @@ YIELDING_EXTENSIONS: Final = frozenset(
     one.extension for one in _definitions_with(Safeguard.NO_AMBIGUITY) if one.extension
 )
 """An ambiguous call is resolved without the overloads that take one of those types or belong to these extensions."""
+USERS_FIRST: Final = frozenset(
+    oid for one in DEFINITIONS.values() if one.precedence is Precedence.USERS for oid in (one.oid, one.array)
+)
+"""A user's function takes precedence over a built-in of the same name that takes or returns one of these types."""
 REFUSED_IN_KEYS: Final = frozenset(
     [one.oid for one in _unordered(Safeguard.ORDERED_KEYS)]
     + [one.array for one in _unordered(Safeguard.ORDERED_ARRAY_KEYS)]
