@@ -26,20 +26,10 @@ from txndb.raft.core import Raft
 from txndb.raft.types import AnyMessage, Config, Entry, Role, SoftState, TimeoutNow
 from txndb.ranges import api, compat, keys
 from txndb.ranges.command import (
-    AbortCommand,
-    ClearCommand,
     Command,
-    DecideCommand,
-    ForgetCommand,
-    ForgetManyCommand,
-    GcCommand,
-    IngestCommand,
     MergeCommand,
     OnePhaseCommand,
-    OutcomeGcCommand,
     PrepareCommand,
-    ResolveCommand,
-    SettleCommand,
     encode_command,
 )
 from txndb.ranges.contention import ContentionLog
@@ -64,7 +54,15 @@ from txndb.ranges.pages import PageLru
 from txndb.ranges.processor_time import ProcessorTime
 from txndb.ranges.reading import ReplicaReader
 from txndb.ranges.stale import read_closed
-from txndb.ranges.state import RAFT_INITIAL_TERM, UNBOUNDED, Effect, RangeState, Verdict, apply_entries
+from txndb.ranges.state import (
+    HANDLERS,
+    RAFT_INITIAL_TERM,
+    UNBOUNDED,
+    Effect,
+    RangeState,
+    Verdict,
+    apply_entries,
+)
 from txndb.resources.limits import APPLY_ENTRIES_MAX, PAGE_CACHE_BYTES_MIN
 from txndb.storage import mvcc
 
@@ -79,20 +77,6 @@ DISTANT_AWAKE_US = 30_000_000
 
 Waking a quiescent range costs such a round trip.
 """
-_COLLECTING = (GcCommand, OutcomeGcCommand, ClearCommand)
-_ROUTINE = frozenset(
-    (
-        OnePhaseCommand,
-        PrepareCommand,
-        DecideCommand,
-        AbortCommand,
-        ResolveCommand,
-        SettleCommand,
-        ForgetCommand,
-        ForgetManyCommand,
-    )
-)
-"""The commands that followers may get and apply late (B9)."""
 _NOT_OF_CLIENTS = frozenset((api.TransferLease, api.AddReplica, api.ReadChanges))
 _SERVED_WHILE_WITHHELD = (api.Describe, api.FindInDoubt, api.Resolve, api.Forget, api.ForgetMany)
 RAFT_READY = RaftReady()
@@ -113,15 +97,8 @@ PAUSE_US_MAX = 500_000
 
 
 def brings_data(command: Command) -> bool:
-    """Whether a command adds new data, and must therefore be refused when the disk is full.
-
-    Writes of system rows do not count, because they are tiny and even reads would fail without them.
-    """
-    if isinstance(command, IngestCommand):
-        return True
-    if not isinstance(command, OnePhaseCommand | PrepareCommand):
-        return False
-    return not all(key.startswith((META, CLUSTER)) for key, _ in command.writes)
+    """Whether a command adds new data, and must therefore be refused when the disk is full."""
+    return HANDLERS[type(command)].brings_data(command)
 
 
 def changes_catalog(command: Command) -> bool:
@@ -335,7 +312,7 @@ class Replica:
             self._reserve_disk_space((STAGED_COPIES + RESOLVED_COPIES) * len(data) + excess_bytes)
         now_us = self._clock.source.monotonic_us()
         index = self.raft.propose(data, now_us)
-        if type(command) not in _ROUTINE:
+        if not HANDLERS[type(command)].is_routine:
             self.hurry_followers()
         self.proposed_bytes += len(data)
         if (
@@ -612,7 +589,7 @@ class Replica:
                 self.out.append(MergeApplied(effect.command.right))
             if leaseholder is not None:
                 leaseholder.on_applied(effect)
-                if type(effect.command) in _COLLECTING:
+                if effect.command is not None and HANDLERS[type(effect.command)].collects_garbage:
                     self.out.append(Collected(effect))
         if state.descriptor.generation != generation:
             self.out.append(DescriptorChanged(state.descriptor))

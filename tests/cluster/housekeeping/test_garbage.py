@@ -4,6 +4,8 @@ does not rescan data needlessly.
 
 from __future__ import annotations
 
+import dataclasses
+
 import pytest
 
 from tests.support.cluster.lease_world import OUTCOME_TTL_US, TABLES_RANGE, LeaseWorld
@@ -12,7 +14,7 @@ from txndb.encoding.keys import TABLES, data_span, prefix_end
 from txndb.errors import SnapshotTooOldError
 from txndb.ranges import keys
 from txndb.ranges.command import OutcomeGcCommand
-from txndb.ranges.state import apply, maintenance
+from txndb.ranges.state import apply
 from txndb.releases.versions import Since
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, ProtectedTimestamps
 from txndb.sql.catalog.store import garbage_span
@@ -152,12 +154,13 @@ def test_old_cluster_version_deletes_a_large_table_key_by_key() -> None:
 
 
 def test_transaction_outcome_records_are_scanned_for_gc_once_per_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
-    walks, walk = [], maintenance.apply_outcome_gc
-    monkeypatch.setitem(
-        apply._HANDLERS,
-        OutcomeGcCommand,
-        lambda state, *args: walks.append(state.range_id) or walk(state, *args),
-    )
+    walks, handler = [], apply.HANDLERS[OutcomeGcCommand]
+
+    def counted(state, *args):
+        walks.append(state.range_id)
+        return handler.apply(state, *args)
+
+    monkeypatch.setitem(apply.HANDLERS, OutcomeGcCommand, dataclasses.replace(handler, apply=counted))
     world = with_table(LeaseWorld(started=1))
     span = keys.outcome_span(TABLES, prefix_end(TABLES))
     assert list(world.node(1).engine.iterate(*span))

@@ -10,8 +10,8 @@ import msgspec
 from txndb.cluster.identity import Identity
 from txndb.primitives.ids import RangeId, Timestamp, physical_us
 from txndb.raft.types import KIND_CONFIG
-from txndb.ranges import command as commands
-from txndb.ranges.state import UNBOUNDED, RangeState
+from txndb.ranges.command import decode_command
+from txndb.ranges.state import HANDLERS, UNBOUNDED, RangeState
 from txndb.releases.versions import Since
 from txndb.storage.raftlog.log import RaftLog
 from txndb.storage.versioned import VersionedEngine
@@ -43,7 +43,8 @@ def highest_stored_us(
             entries = replica_log.entries(index, replica_log.last_index() + 1, _READ_BYTES)
             for entry in entries:
                 if entry.kind != KIND_CONFIG and entry.data:
-                    highest = max(highest, _timestamp_of(commands.decode_command(entry.data)))
+                    command = decode_command(entry.data)
+                    highest = max(highest, HANDLERS[type(command)].highest_timestamp(command))
             index += len(entries)
     return physical_us(highest)
 
@@ -52,27 +53,6 @@ def highest_applied(state: RangeState) -> Timestamp:
     """Return the highest timestamp in a replica's applied state."""
     bounds = (prepared.bound for prepared in state.prepares.values() if prepared.bound != UNBOUNDED)
     return max(state.max_applied_ts, state.closed_ts, state.gc_threshold, state.outcome_gc_ts, *bounds)
-
-
-def _timestamp_of(command: commands.Command) -> Timestamp:
-    match command:
-        case (
-            commands.OnePhaseCommand()
-            | commands.DecideCommand()
-            | commands.ResolveCommand()
-            | commands.IngestCommand()
-            | commands.CloseCommand()
-        ):
-            return command.at
-        case commands.PrepareCommand() | commands.FixBoundCommand() if command.bound != UNBOUNDED:
-            return command.bound
-        case commands.GcCommand() | commands.ClearCommand():
-            return command.threshold
-        case commands.OutcomeGcCommand():
-            return command.before
-        case commands.SettleCommand():
-            return max((settlement.at for settlement in command.settlements), default=Timestamp(0))
-    return Timestamp(0)
 
 
 def smallest_offset_us(highest_us: int, wall_us: int, lease_us: int) -> int:

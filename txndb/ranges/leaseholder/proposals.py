@@ -5,19 +5,17 @@ Every command that a request waits for goes through `Proposals.propose`, and bec
 
 from __future__ import annotations
 
-from typing import Final, Protocol
+from typing import Protocol
 
 import msgspec
 
 from txndb.errors import InternalError
 from txndb.primitives.ids import AttemptId, ReplicaId
 from txndb.ranges import api
-from txndb.ranges.command import Command, MergeCommand, SetMergeableCommand, SplitCommand
+from txndb.ranges.command import Command
 from txndb.ranges.locks import LockEntry
 from txndb.ranges.outputs import Handle, Outbox, SendResponse
-from txndb.ranges.state import Effect, Verdict
-
-_CHANGE_DESCRIPTOR: Final = (SplitCommand, MergeCommand, SetMergeableCommand)
+from txndb.ranges.state import HANDLERS, Effect, Verdict
 
 
 class Leadership(Protocol):
@@ -104,9 +102,9 @@ class Proposals:
         return proposal
 
     def all_keep(self, generation: int) -> bool:
-        """Return whether all commands were checked under this descriptor generation, and none of them ends it."""
+        """Return whether all commands were checked under this descriptor generation, and none outdates its locks."""
         return all(
-            proposal.command.generation == generation and not isinstance(proposal.command, _CHANGE_DESCRIPTOR)
+            proposal.command.generation == generation and not HANDLERS[type(proposal.command)].outdates_locks
             for proposal in self.by_index.values()
         )
 

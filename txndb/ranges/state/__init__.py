@@ -12,10 +12,11 @@ Invariants (`RangeState.validate` checks the last two):
 5. A frozen range has no prepare or decision record, and no command changes it but the thaw (rule G14).
 
 `core` holds the state, whose stored form is defined in `records`. `apply` passes each command to its handler in
-`transactions`, `splits_merges` or `maintenance`. None of them knows about locks, leases or clocks.
+`transactions`, `splits_merges` or `maintenance`. None of them knows about locks, leases or clocks. Each handler
+declares the traits of its command, which `handlers` defines.
 """
 
-from txndb.ranges.state.apply import apply_entries
+from txndb.ranges.state.apply import HANDLERS, apply_entries
 from txndb.ranges.state.core import RangeState
 from txndb.ranges.state.effects import Effect, Verdict
 from txndb.ranges.state.lifecycle import (
@@ -40,6 +41,7 @@ from txndb.ranges.state.records import (
 )
 
 __all__ = [
+    "HANDLERS",
     "RAFT_INITIAL_INDEX",
     "RAFT_INITIAL_TERM",
     "UNBOUNDED",

@@ -20,17 +20,38 @@ from txndb.ranges.command import (
 from txndb.ranges.sizes import SizeSketch
 from txndb.ranges.state.core import RangeState
 from txndb.ranges.state.effects import Effect, Verdict
+from txndb.ranges.state.handlers import Batching, Handlers, never, no_timestamp
 from txndb.ranges.state.records import read_outcome
 from txndb.storage import mvcc
 from txndb.storage.engine import WriteBatch
 
+HANDLERS = Handlers()
 
+
+@HANDLERS.add(
+    CloseCommand,
+    batching=Batching.SHARED,
+    is_routine=False,
+    collects_garbage=False,
+    outdates_locks=False,
+    brings_data=never,
+    highest_timestamp=lambda command: command.at,
+)
 def apply_close(state: RangeState, batch: WriteBatch, entry: Entry, command: CloseCommand) -> Effect:
     state.closed_ts = max(state.closed_ts, command.at)
     state.put_settings(batch)
     return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 
 
+@HANDLERS.add(
+    ChecksumCommand,
+    batching=Batching.FIRST,
+    is_routine=False,
+    collects_garbage=False,
+    outdates_locks=False,
+    brings_data=never,
+    highest_timestamp=no_timestamp,
+)
 def apply_checksum(state: RangeState, batch: WriteBatch, entry: Entry, command: ChecksumCommand) -> Effect:
     return Effect(entry.index, entry.term, command, Verdict.APPLIED, pairs=state.pairs())
 
@@ -41,6 +62,15 @@ def _raise_gc_threshold(state: RangeState, batch: WriteBatch, threshold: Timesta
         state.put_settings(batch)
 
 
+@HANDLERS.add(
+    ClearCommand,
+    batching=Batching.SHARED,
+    is_routine=False,
+    collects_garbage=True,
+    outdates_locks=False,
+    brings_data=never,
+    highest_timestamp=lambda command: command.threshold,
+)
 def apply_clear(state: RangeState, batch: WriteBatch, entry: Entry, command: ClearCommand) -> Effect:
     _raise_gc_threshold(state, batch, command.threshold)
     batch.delete_range(*data_span(command.start, command.end))
@@ -49,6 +79,15 @@ def apply_clear(state: RangeState, batch: WriteBatch, entry: Entry, command: Cle
     return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 
 
+@HANDLERS.add(
+    GcCommand,
+    batching=Batching.ALONE,
+    is_routine=False,
+    collects_garbage=True,
+    outdates_locks=False,
+    brings_data=never,
+    highest_timestamp=lambda command: command.threshold,
+)
 def apply_gc(state: RangeState, batch: WriteBatch, entry: Entry, command: GcCommand) -> Effect:
     _raise_gc_threshold(state, batch, command.threshold)
     state.gc_due_ts = command.due_ts
@@ -69,6 +108,15 @@ def apply_gc(state: RangeState, batch: WriteBatch, entry: Entry, command: GcComm
     )
 
 
+@HANDLERS.add(
+    OutcomeGcCommand,
+    batching=Batching.ALONE,
+    is_routine=False,
+    collects_garbage=True,
+    outdates_locks=False,
+    brings_data=never,
+    highest_timestamp=lambda command: command.before,
+)
 def apply_outcome_gc(state: RangeState, batch: WriteBatch, entry: Entry, command: OutcomeGcCommand) -> Effect:
     if command.before > state.outcome_gc_ts:
         state.outcome_gc_ts = command.before
@@ -115,6 +163,15 @@ def _outcomes_from(
         start = seek
 
 
+@HANDLERS.add(
+    RevokeLocksCommand,
+    batching=Batching.SHARED,
+    is_routine=False,
+    collects_garbage=False,
+    outdates_locks=False,
+    brings_data=never,
+    highest_timestamp=no_timestamp,
+)
 def apply_revoke_locks(
     state: RangeState, batch: WriteBatch, entry: Entry, command: RevokeLocksCommand
 ) -> Effect:

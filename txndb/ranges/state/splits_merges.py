@@ -12,12 +12,24 @@ from txndb.ranges.descriptor import FIRST_NEIGHBOUR, RangeDescriptor
 from txndb.ranges.sizes import SizeSketch
 from txndb.ranges.state.core import RangeState
 from txndb.ranges.state.effects import Effect, Verdict
+from txndb.ranges.state.handlers import Batching, Handlers, never, no_timestamp
 from txndb.ranges.state.lifecycle import RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, put_marker
 from txndb.ranges.state.prepared import PreparedAttempt
 from txndb.ranges.state.records import Applied, RangeSettings, UninitializedMarker, encode_record
 from txndb.storage.engine import WriteBatch
 
+HANDLERS = Handlers()
 
+
+@HANDLERS.add(
+    SplitCommand,
+    batching=Batching.SHARED,
+    is_routine=False,
+    collects_garbage=False,
+    outdates_locks=True,
+    brings_data=never,
+    highest_timestamp=no_timestamp,
+)
 def apply_split(state: RangeState, batch: WriteBatch, entry: Entry, command: SplitCommand) -> Effect:
     left = state.descriptor
     if not left.start < command.cut < left.end or left.outgoing:
@@ -102,6 +114,15 @@ def _divide_prepare(
         state.drop_bound(batch, attempt, prepared)
 
 
+@HANDLERS.add(
+    SetMergeableCommand,
+    batching=Batching.SHARED,
+    is_routine=False,
+    collects_garbage=False,
+    outdates_locks=True,
+    brings_data=never,
+    highest_timestamp=no_timestamp,
+)
 def apply_set_mergeable(
     state: RangeState, batch: WriteBatch, entry: Entry, command: SetMergeableCommand
 ) -> Effect:
@@ -111,6 +132,15 @@ def apply_set_mergeable(
     return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 
 
+@HANDLERS.add(
+    FreezeCommand,
+    batching=Batching.SHARED,
+    is_routine=False,
+    collects_garbage=False,
+    outdates_locks=False,  # a frozen range has no locks
+    brings_data=never,
+    highest_timestamp=lambda command: command.read_ts,
+)
 def apply_freeze(state: RangeState, batch: WriteBatch, entry: Entry, command: FreezeCommand) -> Effect:
     if state.prepares or state.decisions or not command.left.may_merge(state.descriptor):
         return Effect(entry.index, entry.term, command, Verdict.OTHER_GENERATION)
@@ -119,12 +149,30 @@ def apply_freeze(state: RangeState, batch: WriteBatch, entry: Entry, command: Fr
     return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 
 
+@HANDLERS.add(
+    ThawCommand,
+    batching=Batching.SHARED,
+    is_routine=False,
+    collects_garbage=False,
+    outdates_locks=False,  # a frozen range has no locks
+    brings_data=never,
+    highest_timestamp=no_timestamp,
+)
 def apply_thaw(state: RangeState, batch: WriteBatch, entry: Entry, command: ThawCommand) -> Effect:
     state.freeze = None
     state.set_descriptor(batch, replace(state.descriptor, generation=command.generation + 1))
     return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 
 
+@HANDLERS.add(
+    MergeCommand,
+    batching=Batching.SHARED,
+    is_routine=False,
+    collects_garbage=False,
+    outdates_locks=True,
+    brings_data=never,
+    highest_timestamp=no_timestamp,
+)
 def apply_merge(state: RangeState, batch: WriteBatch, entry: Entry, command: MergeCommand) -> Effect:
     """Merge the right range. Versions and outcomes are stored by key, so they need not move (R2)."""
     left = state.descriptor

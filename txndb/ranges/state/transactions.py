@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from txndb.encoding.keys import CLUSTER, META
 from txndb.primitives.ids import Timestamp
 from txndb.raft.types import Entry
 from txndb.ranges import keys
@@ -22,11 +23,32 @@ from txndb.ranges.command import (
 from txndb.ranges.pacing import LARGE_PART_BYTES
 from txndb.ranges.state.core import RangeState
 from txndb.ranges.state.effects import Effect, Verdict
+from txndb.ranges.state.handlers import Batching, Handlers, never, no_timestamp
 from txndb.ranges.state.prepared import PreparedAttempt
-from txndb.ranges.state.records import DecisionRecord, OutcomeRecord, encode_record
+from txndb.ranges.state.records import UNBOUNDED, DecisionRecord, OutcomeRecord, encode_record
 from txndb.storage.engine import WriteBatch
 
+HANDLERS = Handlers()
 
+
+def _writes_user_data(command: OnePhaseCommand | PrepareCommand) -> bool:
+    """Writes of system rows do not count, because they are tiny and even reads would fail without them."""
+    return not all(key.startswith((META, CLUSTER)) for key, _ in command.writes)
+
+
+def _fixed_bound(command: PrepareCommand | FixBoundCommand) -> Timestamp:
+    return Timestamp(0) if command.bound == UNBOUNDED else command.bound
+
+
+@HANDLERS.add(
+    OnePhaseCommand,
+    batching=Batching.SHARED,
+    is_routine=True,
+    collects_garbage=False,
+    outdates_locks=False,
+    brings_data=_writes_user_data,
+    highest_timestamp=lambda command: command.at,
+)
 def apply_one_phase(state: RangeState, batch: WriteBatch, entry: Entry, command: OnePhaseCommand) -> Effect:
     existing = state.outcome(command.attempt, command.anchor)
     if existing is not None:
@@ -39,6 +61,15 @@ def apply_one_phase(state: RangeState, batch: WriteBatch, entry: Entry, command:
     return Effect(entry.index, entry.term, command, Verdict.APPLIED, record)
 
 
+@HANDLERS.add(
+    PrepareCommand,
+    batching=Batching.SHARED,
+    is_routine=True,
+    collects_garbage=False,
+    outdates_locks=False,
+    brings_data=_writes_user_data,
+    highest_timestamp=_fixed_bound,
+)
 def apply_prepare(state: RangeState, batch: WriteBatch, entry: Entry, command: PrepareCommand) -> Effect:
     attempt = command.txn.attempt
     existing = _outcome_against(state, command)
@@ -81,6 +112,15 @@ def _outcome_against(state: RangeState, command: PrepareCommand) -> OutcomeRecor
     return None
 
 
+@HANDLERS.add(
+    FenceCommand,
+    batching=Batching.SHARED,
+    is_routine=False,
+    collects_garbage=False,
+    outdates_locks=False,
+    brings_data=never,
+    highest_timestamp=no_timestamp,
+)
 def apply_fence(state: RangeState, batch: WriteBatch, entry: Entry, command: FenceCommand) -> Effect:
     """Prevent a parallel commit from ever preparing `command.key`, unless it already has (M8).
 
@@ -96,6 +136,15 @@ def apply_fence(state: RangeState, batch: WriteBatch, entry: Entry, command: Fen
     return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 
 
+@HANDLERS.add(
+    IngestCommand,
+    batching=Batching.SHARED,
+    is_routine=False,
+    collects_garbage=False,
+    outdates_locks=False,
+    brings_data=lambda _: True,
+    highest_timestamp=lambda command: command.at,
+)
 def apply_ingest(state: RangeState, batch: WriteBatch, entry: Entry, command: IngestCommand) -> Effect:
     if command.versions and command.at <= state.gc_threshold:
         # A deletion that came after it may have been collected: the row would be back.
@@ -108,6 +157,15 @@ def apply_ingest(state: RangeState, batch: WriteBatch, entry: Entry, command: In
     return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 
 
+@HANDLERS.add(
+    FixBoundCommand,
+    batching=Batching.SHARED,
+    is_routine=False,
+    collects_garbage=False,
+    outdates_locks=False,
+    brings_data=never,
+    highest_timestamp=_fixed_bound,
+)
 def apply_fix_bound(state: RangeState, batch: WriteBatch, entry: Entry, command: FixBoundCommand) -> Effect:
     prepared = state.prepares.get(command.attempt)
     if prepared is None:
@@ -119,6 +177,15 @@ def apply_fix_bound(state: RangeState, batch: WriteBatch, entry: Entry, command:
     return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 
 
+@HANDLERS.add(
+    DecideCommand,
+    batching=Batching.SHARED,
+    is_routine=True,
+    collects_garbage=False,
+    outdates_locks=False,
+    brings_data=never,
+    highest_timestamp=lambda command: command.at,
+)
 def apply_decide(state: RangeState, batch: WriteBatch, entry: Entry, command: DecideCommand) -> Effect:
     existing = state.outcome(command.attempt, command.anchor)
     if existing is not None:
@@ -138,6 +205,15 @@ def apply_decide(state: RangeState, batch: WriteBatch, entry: Entry, command: De
     return Effect(entry.index, entry.term, command, Verdict.APPLIED, record)
 
 
+@HANDLERS.add(
+    AbortCommand,
+    batching=Batching.SHARED,
+    is_routine=True,
+    collects_garbage=False,
+    outdates_locks=False,
+    brings_data=never,
+    highest_timestamp=no_timestamp,
+)
 def apply_abort(state: RangeState, batch: WriteBatch, entry: Entry, command: AbortCommand) -> Effect:
     existing = state.outcome(command.attempt, command.anchor)
     if existing is not None:
@@ -154,6 +230,15 @@ def apply_abort(state: RangeState, batch: WriteBatch, entry: Entry, command: Abo
     return Effect(entry.index, entry.term, command, Verdict.APPLIED, record)
 
 
+@HANDLERS.add(
+    ResolveCommand,
+    batching=Batching.SHARED,
+    is_routine=True,
+    collects_garbage=False,
+    outdates_locks=False,
+    brings_data=never,
+    highest_timestamp=lambda command: command.at,
+)
 def apply_resolve(state: RangeState, batch: WriteBatch, entry: Entry, command: ResolveCommand) -> Effect:
     """Commit or drop one part of a transaction's prepared writes.
 
@@ -182,6 +267,15 @@ def apply_resolve(state: RangeState, batch: WriteBatch, entry: Entry, command: R
     return Effect(entry.index, entry.term, command, Verdict.APPLIED, resume=resume, part=writes)
 
 
+@HANDLERS.add(
+    SettleCommand,
+    batching=Batching.SHARED,
+    is_routine=True,
+    collects_garbage=False,
+    outdates_locks=False,
+    brings_data=never,
+    highest_timestamp=lambda command: max((one.at for one in command.settlements), default=Timestamp(0)),
+)
 def apply_settle(state: RangeState, batch: WriteBatch, entry: Entry, command: SettleCommand) -> Effect:
     settled = []
     for settlement in command.settlements:
@@ -210,6 +304,15 @@ def apply_settle(state: RangeState, batch: WriteBatch, entry: Entry, command: Se
     return Effect(entry.index, entry.term, command, Verdict.APPLIED, settled=settled)
 
 
+@HANDLERS.add(
+    ForgetCommand,
+    batching=Batching.SHARED,
+    is_routine=True,
+    collects_garbage=False,
+    outdates_locks=False,
+    brings_data=never,
+    highest_timestamp=no_timestamp,
+)
 def apply_forget(state: RangeState, batch: WriteBatch, entry: Entry, command: ForgetCommand) -> Effect:
     existing = state.outcome(command.attempt, command.anchor)
     if existing is not None and existing.participants:
@@ -220,6 +323,15 @@ def apply_forget(state: RangeState, batch: WriteBatch, entry: Entry, command: Fo
     return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 
 
+@HANDLERS.add(
+    ForgetManyCommand,
+    batching=Batching.SHARED,
+    is_routine=True,
+    collects_garbage=False,
+    outdates_locks=False,
+    brings_data=never,
+    highest_timestamp=no_timestamp,
+)
 def apply_forget_many(
     state: RangeState, batch: WriteBatch, entry: Entry, command: ForgetManyCommand
 ) -> Effect:

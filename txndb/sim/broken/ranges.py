@@ -143,7 +143,7 @@ def _wound_at_first_only(self: LockTable, request: Waiter) -> bool:
 
 def _apply_anything(state: RangeState, batch: WriteBatch, entry: Entry, command: Command) -> Effect:
     """Break rule C1: a command is applied whatever its term and generation."""
-    return apply._HANDLERS[type(command)](state, batch, entry, command)
+    return apply.HANDLERS[type(command)].apply(state, batch, entry, command)
 
 
 def _right_half_knows_nothing(
