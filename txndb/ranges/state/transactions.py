@@ -274,7 +274,9 @@ def apply_resolve(state: RangeState, batch: WriteBatch, entry: Entry, command: R
     collects_garbage=False,
     outdates_locks=False,
     brings_data=never,
-    highest_timestamp=lambda command: max((one.at for one in command.settlements), default=Timestamp(0)),
+    highest_timestamp=lambda command: max(
+        (settlement.at for settlement in command.settlements), default=Timestamp(0)
+    ),
 )
 def apply_settle(state: RangeState, batch: WriteBatch, entry: Entry, command: SettleCommand) -> Effect:
     settled = []
