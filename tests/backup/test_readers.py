@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from tests.support.backup.jobs import files, outcome, until
+from tests.support.breadth import first_seeds_in_gate
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.encoding.keys import TABLES
@@ -160,7 +161,7 @@ def test_tables_and_buckets_of_a_group_are_read_at_once(reads):
     assert world.sql("DROP TABLE t, b, a", "RESTORE FROM 'b'", joined) == before
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(3)))
 def test_several_readers_copy_the_same_versions_as_one(seed, reads, monkeypatch):
     rng = Random(seed)
     world = spread_world(file_bytes=rng.choice((1500, 4000, 20_000)))

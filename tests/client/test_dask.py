@@ -137,6 +137,7 @@ def test_mistakes_are_reported_before_any_task_runs(bank, monkeypatch) -> None:
         read_table(path, "accounts")
 
 
+@pytest.mark.breadth(reason="It starts a cluster and Dask, and the gate tests the partitions of a snapshot.")
 @pytest.mark.process
 def test_guide_runs_and_a_partition_is_read_again_when_its_node_is_killed(tmp_path, monkeypatch) -> None:
     with LocalCluster(tmp_path, 3, ["--store", "memory"]) as cluster:

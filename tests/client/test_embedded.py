@@ -33,6 +33,7 @@ def test_forking_with_an_open_embedded_database_neither_hangs_the_child_nor_harm
     assert (result.stdout, result.stderr) == ("4\n", "")
 
 
+@pytest.mark.breadth(reason="The gate has another test of a fork with an open database.")
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux can fork safely while threads run")
 def test_forked_child_runs_on_rows_while_its_parent_uses_duckdb_and_on_copies_afterward():
     program = Path(__file__).with_name("forking.py")

@@ -5,12 +5,15 @@ from __future__ import annotations
 import json
 import re
 
+import pytest
+
 from txndb.console.timeline import Statement, Timeline, timeline_page
 from txndb.sim.canaries.scenes import Scene
 from txndb.sim.recording import recorded
 from txndb.sim.run import NODE_PARTS, Request, run_options
 
 
+@pytest.mark.breadth(reason="It runs a long simulation twice, for a page that only developers see.")
 def test_timeline_shows_why_statements_were_slow_and_recording_does_not_alter_the_simulation():
     options = Request("crash,net,disk,clock", "bank", 3, 5.0).options(2)
     with recorded() as timeline:

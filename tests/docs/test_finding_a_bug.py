@@ -50,6 +50,7 @@ def test_tutorial_step_has_the_described_result(tmp_path, step):
     assert_prints(tmp_path, *TUTORIAL_STEPS[step])
 
 
+@pytest.mark.breadth(reason="The gate runs the tutorial, which uses the same functions.")
 @pytest.mark.process
 @pytest.mark.parametrize("variant", DJANGO_VARIANTS)
 def test_django_example_has_the_described_result(tmp_path, variant):

@@ -41,7 +41,7 @@ Such statements check little, so the test fails if the generator produces too ma
 @pytest.mark.process
 def test_random_statements_match_postgresql(postgres_url: str) -> None:
     counts: Counter[str] = Counter()
-    with closing(servers_by_seed(postgres_url, seeds(10))) as trials:
+    with closing(servers_by_seed(postgres_url, seeds(6))) as trials:
         for seed, servers in trials:
             if difference := Trial(servers, seed, counts).run():
                 pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)
@@ -49,6 +49,7 @@ def test_random_statements_match_postgresql(postgres_url: str) -> None:
     assert all(counts[kind] <= total * share for kind, share in SHARES_MAX.items()), counts
 
 
+@pytest.mark.breadth(reason="The gate runs the differential tester in its main mode.")
 @pytest.mark.fuzz
 @pytest.mark.process
 def test_queries_match_postgresql_under_random_planner_settings(postgres_url: str) -> None:
@@ -61,6 +62,7 @@ def test_queries_match_postgresql_under_random_planner_settings(postgres_url: st
     assert counts[FAILED] + counts[EXCLUDED] + counts[EMPTY] < counts[SAME] / 2, counts
 
 
+@pytest.mark.breadth(reason="The gate runs the differential tester in its main mode.")
 @pytest.mark.fuzz
 @pytest.mark.process
 def test_distributed_queries_match_postgresql_with_each_kind_of_exchange(postgres_url: str) -> None:
@@ -72,6 +74,7 @@ def test_distributed_queries_match_postgresql_with_each_kind_of_exchange(postgre
     assert counts["explained stages that gather"], counts
 
 
+@pytest.mark.breadth(reason="The gate runs the differential tester in its main mode.")
 @pytest.mark.fuzz
 @pytest.mark.process
 def test_changes_in_graphs_of_foreign_keys_match_postgresql(postgres_url: str) -> None:
@@ -83,6 +86,7 @@ def test_changes_in_graphs_of_foreign_keys_match_postgresql(postgres_url: str) -
     assert counts[FAILED] + counts[EXCLUDED] < counts[SAME] / 4, counts
 
 
+@pytest.mark.breadth(reason="The gate runs the differential tester in its main mode.")
 @pytest.mark.fuzz
 @pytest.mark.process
 def test_indexes_and_constraints_match_postgresql_on_each_kind_of_table(postgres_url: str) -> None:

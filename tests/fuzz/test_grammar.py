@@ -74,7 +74,6 @@ def test_report_names_the_productions_and_operands_that_were_never_compared() ->
     assert 'never compared: where: "WHERE" expr' not in report
 
 
-@pytest.mark.gate
 def test_every_field_that_a_statement_sets_is_read() -> None:
     unread = run_async(find_unread_fields(examples()))
     assert not [str(one) for one in unread if not one.excuse]

@@ -80,6 +80,9 @@ def test_web_console_escapes_html_in_user_supplied_names_and_hides_passwords(sec
     assert "blink" not in get(secured, "/metrics", cert="monitoring")[1]
 
 
+@pytest.mark.breadth(
+    reason="It needs a browser and a cluster, and the gate has cheaper tests of the console."
+)
 def test_console_shows_only_the_nodes_own_health_without_a_quorum(tmp_path):
     with LocalCluster(tmp_path, 3, keyring=Keyring(tmp_path / "certs")) as cluster:
         wait_replicated(cluster.nodes)  # Until then, the node that comes back may not be a voter.

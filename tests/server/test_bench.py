@@ -146,6 +146,7 @@ def test_demo_stays_consistent_when_a_node_is_killed(tmp_path: Path) -> None:
     assert result["transfers"] > 0
 
 
+@pytest.mark.breadth(reason="It is a variant of the demo, whose main form the gate runs.")
 @pytest.mark.process
 def test_demo_names_the_killed_node_by_its_id(tmp_path: Path) -> None:
     cluster = LocalCluster(tmp_path, 6)

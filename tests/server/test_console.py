@@ -86,6 +86,9 @@ def check_activity_pages(browser, cluster, home):
     wait_for_text(browser, f"{HTML_INJECTION}\t{cluster.nodes[1].info.node}\tready", "100%")
 
 
+@pytest.mark.breadth(
+    reason="It needs a browser and a cluster, and the gate has cheaper tests of the console."
+)
 def test_console_shows_cluster_activity_and_the_loss_of_two_nodes(browser, tmp_path):
     with LocalCluster(tmp_path, 3) as cluster:
         wait_replicated(cluster.nodes)
@@ -118,6 +121,7 @@ def test_console_shows_cluster_activity_and_the_loss_of_two_nodes(browser, tmp_p
         refused.value.close()
 
 
+@pytest.mark.breadth(reason="It runs a long simulation twice, for a page that only developers see.")
 def test_simulator_timeline_renders_and_tracing_does_not_change_the_run(browser, tmp_path):
     arguments = [
         "--seed",

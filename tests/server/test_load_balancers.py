@@ -194,6 +194,7 @@ def is_ready(node):
         return response.status == 200
 
 
+@pytest.mark.breadth(reason="It restarts a whole cluster behind two outside programs.")
 def test_clients_of_both_balancers_log_in_cancel_and_survive_a_rolling_restart(cluster, urls):
     """This is one test, because each worker that ran a part of it would start its own cluster."""
     for url in urls:

@@ -79,6 +79,7 @@ def test_real_cluster_runs_in_memory_and_refuses_the_faults_that_need_a_disk(tmp
         assert cluster.connect().execute("SELECT 1").fetchall() == [(1,)]
 
 
+@pytest.mark.breadth(reason="It is a variant of the demo, whose main form the gate runs.")
 @pytest.mark.process
 def test_demo_survives_the_loss_of_its_leader_and_says_what_it_left_out():
     result = CliRunner().invoke(main, "demo --seconds 2 --json")

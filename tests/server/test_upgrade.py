@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 import txndb
+from tests.support.breadth import only_in_gate
 from tests.support.releases import RELEASES
 from tests.support.skips import Capability, require
 from txndb.errors import StoreError
@@ -16,7 +17,7 @@ from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.testing.cluster import free_port
 from txndb.tools.localcluster import LocalNode, wait_replicated
 
-VERSIONS_IN_GATE = (min(RELEASES), *sorted(RELEASES)[-2:])
+VERSIONS_IN_GATE = (min(RELEASES), max(RELEASES))
 
 DEFINITIONS = """CREATE EXTENSION citext; CREATE TABLE parent (k int PRIMARY KEY, name citext CHECK (name <> ''));
     CREATE TABLE child (k int REFERENCES parent ON DELETE CASCADE); CREATE UNIQUE INDEX ON child ((k + 1)) WHERE k > 0;
@@ -68,10 +69,9 @@ def write_pairs(url, acknowledged, stop, progress, is_starting):
 @pytest.mark.process
 @pytest.mark.parametrize(
     "version",
-    [
-        pytest.param(version, marks=pytest.mark.gate if version in VERSIONS_IN_GATE else pytest.mark.breadth)
-        for version in RELEASES
-    ],
+    only_in_gate(
+        VERSIONS_IN_GATE, RELEASES, reason="The gate upgrades from the oldest and the newest release."
+    ),
 )
 @pytest.mark.old_releases
 def test_rolling_upgrade_and_downgrade_under_load_lose_no_writes(old, version, tmp_path):

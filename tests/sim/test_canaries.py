@@ -13,6 +13,7 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 import txndb
+from tests.support.breadth import only_in_gate
 from tests.support.ranges.canaries import canaries_of
 from txndb.sim.broken import BROKEN
 from txndb.sim.canaries import (
@@ -30,9 +31,9 @@ from txndb.sim.cli import command
 from txndb.sim.run import Request
 from txndb.sim.world import Report
 
-IN_GATE = """T2 T4 S1 G1 G8 G15 append-unchecked stale-lease ack-before-persist L1 L2 P1 P4 P6 P8 D6 M3 M4 X8 K8 K11
-    A1 A2 A3 A4 D11 D11-parent U3 U4 U5 I1 I1-catalog S3 S3-facts B2 Q4 Y2 Y3 Y4"""
-"""The gate runs these canaries and the cheapest ones, and `make release-check` runs the others."""
+IN_GATE = """T2 T4 S1 G1 G8 append-unchecked stale-lease ack-before-persist L1 L2 P1 P6 M3 M4 K8 K11
+    A1 A2 A3 D11 U3 U4 I1-catalog S3 B2 Q4 Y4"""
+"""The gate runs these canaries, and `make release-check` runs the others."""
 
 
 def test_canary_list_and_bug_injection_patches_cover_the_same_safety_rules() -> None:
@@ -115,6 +116,7 @@ def test_canary_can_be_limited_to_seeds_that_run_racing_schema_changes() -> None
     assert True in racing and False in racing
 
 
+@pytest.mark.breadth(reason="It tests a checker of the simulator, which few changes concern.")
 def test_checker_of_the_selected_workload_catches_the_canary() -> None:
     asked = ["--rule", "sequence-unlocked", "--workload", "unique-ids", "--catches", "1", "--seeds-max", "20"]
     done = CliRunner().invoke(main, [*asked, "--seconds", "1"])
@@ -123,14 +125,15 @@ def test_checker_of_the_selected_workload_catches_the_canary() -> None:
 
 
 @pytest.mark.parametrize(
-    "canary",
-    [
-        pytest.param(one, id=one.rule, marks=[pytest.mark.gate] * (one.rule in IN_GATE.split()))
-        for one in CANARIES
-        if one.scene
-    ],
+    "rule",
+    only_in_gate(
+        IN_GATE.split(),
+        [canary.rule for canary in CANARIES if canary.scene],
+        reason="A canary tests the simulator, and the gate runs a sample from each layer.",
+    ),
 )
-def test_canary_is_caught_in_its_scene_by_the_check_that_it_names(canary):
+def test_canary_is_caught_in_its_scene_by_the_check_that_it_names(rule):
+    canary = next(one for one in CANARIES if one.rule == rule)
     results = list(hunt(canary, Request(), range(1, 21), catches=1))
     assert results[-1].by == canary.caught_by, [result.violation[:300] for result in results]
 

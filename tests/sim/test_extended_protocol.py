@@ -120,6 +120,7 @@ def _violation(workload: str, seed: int = 1) -> str:
     )
 
 
+@pytest.mark.breadth(reason="It tests a checker of the simulator, which few changes concern.")
 def test_portal_that_sees_later_writes_of_its_transaction_is_detected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -131,6 +132,7 @@ def test_portal_that_sees_later_writes_of_its_transaction_is_detected(
     assert "LookError: a portal over SELECT" in _violation("append", seed=31)
 
 
+@pytest.mark.breadth(reason="It tests a checker of the simulator, which few changes concern.")
 def test_simulator_detects_a_statement_batch_that_is_not_atomic(monkeypatch: pytest.MonkeyPatch) -> None:
     assert _violation("bank", seed=3) == ""
     monkeypatch.setattr("txndb.sql.session.session.opens_no_implicit_block", lambda node: True)

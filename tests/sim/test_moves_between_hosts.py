@@ -40,6 +40,7 @@ def test_t1_all_nodes_widen_their_clock_error_bound_after_a_node_moves_to_anothe
         assert host.core.node.clock.error_bound_us >= ELSEWHERE_US
 
 
+@pytest.mark.breadth(reason="It tests a checker of the simulator, which few changes concern.")
 def test_t1_simulator_detects_a_node_that_does_not_notice_its_move_to_another_host(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

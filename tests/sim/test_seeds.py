@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from tests.support.breadth import first_seeds_in_gate
 from txndb.errors import TxndbError
 from txndb.errors.sqlstate import SqlState
 from txndb.sim.canaries.scenes import BACKGROUND
@@ -43,16 +44,13 @@ def test_transaction_layer_has_no_violations_under_all_faults(seed: int) -> None
 
 @pytest.mark.parametrize(
     "seed",
-    [
-        pytest.param(seed, marks=pytest.mark.slow if seed > 1 else pytest.mark.representative)
-        for seed in range(1, 6)
-    ],
+    [pytest.param(1, marks=pytest.mark.representative), *first_seeds_in_gate(0, range(2, 6))],
 )
 def test_database_has_no_violations_under_all_faults(seed: int) -> None:
     _check(Request(seconds=2.0), seed)
 
 
-@pytest.mark.parametrize("seed", [101, 102])
+@pytest.mark.parametrize("seed", first_seeds_in_gate(1, [101, 102]))
 def test_ddl_workload_has_no_violations_under_all_faults(seed: int) -> None:
     _check(Request(seconds=3.0, workload="ddl"), seed)
 
@@ -84,6 +82,7 @@ def test_simulator_tolerates_a_failed_cluster_join_while_a_members_clock_is_unsy
     assert refusals
 
 
+@pytest.mark.breadth(reason="It tests a checker of the simulator, which few changes concern.")
 def test_simulator_tolerates_a_slot_whose_creation_takes_longer_than_versions_are_kept(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -131,6 +130,7 @@ def test_commits_spanning_several_raft_entries_have_no_violations_while_ranges_s
     assert report.faults["split"] > 0 and max(entry_counts) > 1
 
 
+@pytest.mark.breadth(reason="The gate checks within one process that a seed repeats.")
 def test_simulation_trace_does_not_depend_on_the_python_hash_seed() -> None:
     hashes = {}
     for hash_seed in ("1", "815"):

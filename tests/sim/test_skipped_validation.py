@@ -23,6 +23,7 @@ def _shape(machine: object) -> Shape:
     }
 
 
+@pytest.mark.breadth(reason="It tests a checker of the simulator, which few changes concern.")
 def test_simulator_skips_invariant_checks_only_for_unchanged_replicas(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -42,6 +42,7 @@ def test_faults_alternate_with_calm_intervals_and_last_for_the_given_seconds():
     assert report.operations["ok"] >= 200 > report.ok_during_faults > 0
 
 
+@pytest.mark.breadth(reason="It tests a testing tool, of which the gate runs the main path.")
 def test_recorded_schedule_repeats_a_run_with_calm_intervals():
     options = Scene(
         "bank", "kill", "split", seconds=1.5, fault_interval_us=500_000, calm_events=2_000

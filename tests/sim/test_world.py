@@ -10,6 +10,7 @@ import json
 import pytest
 from click.testing import CliRunner, Result
 
+from tests.support.breadth import first_seeds_in_gate
 from tests.support.sim.toy_node import toy_parts
 from txndb.sim.cli import command
 from txndb.sim.nemesis import FAULTS
@@ -33,7 +34,7 @@ def _run(seed: int, bug: str = "", workload: str = "", faults: str = "all", seco
 
 
 @pytest.mark.parametrize("workload", WORKLOADS)
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", first_seeds_in_gate(1, [1, 2]))
 def test_correct_toy_database_passes_under_all_faults(seed: int, workload: str) -> None:
     report = _run(seed, workload=workload, seconds=6.0)
     assert report.violation == ""

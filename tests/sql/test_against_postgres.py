@@ -37,6 +37,7 @@ FILES = sorted((Path(__file__).parent / "postgres").glob("*.txt"))
 FILES_18 = sorted((Path(__file__).parent / "postgres18").glob("*.txt"))
 SECTIONS = {path: dict(wire.read(path)) for path in FILES + FILES_18}
 FILES_WITH_STATEMENTS_BY_KEY = ("changes", "foreignkeys", "index_expressions", "locking", "sideeffects")
+OTHER_MODES = pytest.mark.breadth(reason="The gate runs this variant of the section in one protocol mode.")
 
 
 @pytest.fixture(scope="module")
@@ -109,6 +110,15 @@ def _quick_mode(name: str, statements: list[wire.Statement]) -> str:
     return modes[zlib.crc32(name.encode()) % len(modes)]
 
 
+def _variants(path: Path, name: str) -> Iterator[tuple[str, str]]:
+    """Yield the name and the connection options of each other way in which a section must give the same answers."""
+    if path in FILES_18:
+        if not name.endswith("with the setting"):
+            yield "without the setting", ""
+    elif path.stem in FILES_WITH_STATEMENTS_BY_KEY:
+        yield "without shortcuts", "-c txndb.batch_statements=off"
+
+
 def _cases(path: Path) -> Iterator[object]:
     """Yield the parameters of the tests for each section of a file."""
     is_18 = path in FILES_18
@@ -122,12 +132,11 @@ def _cases(path: Path) -> Iterator[object]:
         marks = [pytest.mark.slow]
         if any(statement.known == "differs" for statement in statements):
             marks.append(pytest.mark.golden)
-        in_all_modes = partial(pytest.param, path, name, wire.MODES, marks=marks)
-        yield in_all_modes(options, id=title, marks=[*marks, pytest.mark.gate])
-        if is_18 and not name.endswith("with the setting"):
-            yield in_all_modes("", id=f"{title} without the setting")
-        if not is_18 and path.stem in FILES_WITH_STATEMENTS_BY_KEY:
-            yield in_all_modes("-c txndb.batch_statements=off", id=f"{title} without shortcuts")
+        yield pytest.param(path, name, wire.MODES, options, id=title, marks=marks)
+        for variant, other_options in _variants(path, name):
+            case = partial(pytest.param, path, name)
+            yield case((mode,), other_options, id=f"{title} {variant}-{mode}", marks=pytest.mark.slow)
+            yield case(wire.MODES, other_options, id=f"{title} {variant}", marks=[*marks, OTHER_MODES])
 
 
 @pytest.mark.process

@@ -1,13 +1,12 @@
 """The tiers stay within their budgets and leave out no test, and `make test` touches every part of txndb.
 
-The tests with the fixture `cases` check what this run has collected, which is the whole suite under `make test`.
+The tests with the fixtures `items` and `cases` check the whole suite, as this run has collected it.
 """
 
 import os
 import re
 import shlex
 import subprocess
-import sys
 from collections import defaultdict
 
 import pytest
@@ -21,20 +20,34 @@ REQUIRED = (
     "tests/security/test_between_nodes.py::test_tls_cluster_survives_the_crash_of_its_leader",
 )
 """A simulated seed under faults, and three real nodes that lose their leader."""
+REQUIRED_IN_GATE = (
+    "test_workload_completes_every_kind_of_operation_without_faults",
+    "test_every_fault_changes_the_network_traffic",
+    "test_each_injected_fault_takes_effect_without_causing_a_consistency_violation",
+    "test_readme_and_tutorial_examples_run_and_print_the_documented_output",
+    "test_tutorial_step_has_the_described_result",
+)
+"""Each workload, each fault in the simulator and on real processes, the README's examples and the tutorial."""
 COMPARED = "tests/sql/test_against_postgres.py"
 UNRECORDED_MAX = 100
 BUDGET_TOLERANCE = 1.02
 """New tests shift the shares of their modules' fixtures a little, until `make durations` runs again."""
 
 
-def run_pytest(*arguments, **options):
-    command = [sys.executable, "-m", "pytest", "-q", *arguments]
-    return subprocess.run(command, capture_output=True, text=True, **options).stdout
+@pytest.fixture(scope="module")
+def items(pytestconfig):
+    if pytestconfig.args_source is pytest.Config.ArgsSource.ARGS:
+        pytest.skip("it needs the whole suite to be collected: use `pytest -k test_tiers`")
+    return pytestconfig.stash[tiers.COLLECTED][0]
 
 
-def test_quick_set_covers_every_package_the_compared_statements_a_seed_and_a_lost_leader():
-    listed = run_pytest("--collect-only", "-m", "not (slow or live_postgres or old_releases)", cwd=ROOT)
-    tests = [line for line in listed.splitlines() if "::" in line]
+@pytest.fixture(scope="module")
+def cases(items):
+    return [tiers.case_of(item) for item in items]
+
+
+def test_quick_set_covers_every_package_the_compared_statements_a_seed_and_a_lost_leader(items):
+    tests = [item.nodeid for item in items if not item.get_closest_marker("slow")]
     assert [name for name in REQUIRED if not any(test.startswith(name) for test in tests)] == []
 
     scripts = "".join(f"\n{path.read_text('utf-8')}" for path in ROOT.glob("tests/sql/postgres*/*.txt"))
@@ -45,12 +58,6 @@ def test_quick_set_covers_every_package_the_compared_statements_a_seed_and_a_los
     )
     imported = set(re.findall(r"(?:txndb\.|from txndb import )(\w+)", sources))
     assert {path.parent.name for path in ROOT.glob("txndb/*/__init__.py")} - imported == set()
-
-
-@pytest.fixture(scope="module")
-def cases(pytestconfig):
-    items, _ = pytestconfig.stash[tiers.COLLECTED]
-    return [tiers.case_of(item) for item in items]
 
 
 def run_by_make(arguments, cases):
@@ -72,15 +79,22 @@ def run_by_make(arguments, cases):
 
 
 @pytest.mark.representative
-def test_gate_runs_every_function_and_the_release_check_runs_the_other_cases(cases):
+def test_gate_runs_all_but_the_breadth_tests_and_the_release_check_runs_those(cases):
     stages = re.findall(r"^stage make (test.*)", (ROOT / ".ci/run").read_text("utf-8"), re.MULTILINE)
     gate = {case for stage in stages for case in run_by_make(stage, cases)}
-    functions = {(case.key.module, case.key.function) for case in gate}
-    assert [case.key for case in cases if (case.key.module, case.key.function) not in functions] == []
+    assert [case.key for case in cases if (case in gate) == ("breadth" in case.markers)] == []
 
     release = run_by_make("release-check", cases)
     assert [case.key for case in set(cases) - gate - release] == []
     assert [case.key for case in gate & release if "fuzz" not in case.markers] == []
+
+
+@pytest.mark.representative
+@pytest.mark.parametrize("function", REQUIRED_IN_GATE)
+def test_gate_has_each_workload_each_fault_and_the_examples(cases, function):
+    required = [case for case in cases if case.key.function == function]
+    assert required
+    assert [case.key for case in required if "breadth" in case.markers] == []
 
 
 @pytest.mark.representative
@@ -93,9 +107,10 @@ def test_few_tests_lack_a_recorded_cost(cases):
 def test_recorded_costs_fit_the_budgets(cases, pytestconfig):
     _, costs = pytestconfig.stash[tiers.COLLECTED]
     suite = tiers.Suite(cases, costs)
-    for left_out, budget_ms in (("slow", tiers.QUICK_BUDGET_MS), ("breadth", tiers.GATE_BUDGET_MS)):
-        total_ms = suite.total_ms(case for case in cases if left_out not in case.markers)
-        assert total_ms <= budget_ms * BUDGET_TOLERANCE, "run `make durations`"
+    quick_ms = suite.total_ms(case for case in cases if "slow" not in case.markers)
+    assert quick_ms <= tiers.QUICK_BUDGET_MS * BUDGET_TOLERANCE, "run `make durations`"
+    if report := suite.over_budget(tiers.GATE_BUDGET_MS):
+        pytest.fail(report, pytrace=False)
 
 
 def sample_suite():
@@ -108,8 +123,8 @@ def sample_suite():
         (Key("a", "served", "second"), 2, (), (server,)),
         (Key("a", "shown", "representative"), 300, ("representative",), ()),
         (Key("b", "only", "sample"), 200, (), ()),
-        (Key("c", "upgrade", "middle"), 1, ("old_releases",), ()),
-        (Key("c", "upgrade", "last"), 1000, ("old_releases", "gate"), ()),
+        (Key("c", "upgrade", "middle"), 5000, ("old_releases", "breadth"), ()),
+        (Key("c", "upgrade", "last"), 1000, ("old_releases",), ()),
     ]
     cases = [tiers.Case(key, frozenset(markers), frozenset(fixtures)) for key, _, markers, fixtures in rows]
     return tiers.Suite(cases, {server: 100} | {key: cost_ms for key, cost_ms, _, _ in rows})
@@ -123,15 +138,21 @@ def test_quick_tier_adds_the_cheapest_tests_and_pays_for_a_fixture_once(budget_m
     assert {case.key.parameters for case in quick} == {"cheap", "sample", "representative", *added.split()}
 
 
-def test_gate_requires_the_marked_or_else_the_cheapest_case_of_each_function():
-    required = sample_suite().gate_tier(quick=set()).required
-    assert {case.key.parameters for case in required} == {
-        "cheap",
-        "first",
-        "representative",
-        "sample",
-        "last",
-    }
+def test_gate_over_its_budget_lists_its_costliest_functions():
+    assert sample_suite().over_budget(2533) == ""
+    summary, *functions = sample_suite().over_budget(2532).splitlines()
+    assert "cost 2,533 ms, but its budget is 2,532 ms" in summary
+    assert [line.split() for line in functions[:2]] == [
+        ["1,000", "ms", "c::upgrade"],
+        ["930", "ms", "a::plain"],
+    ]
+
+
+@pytest.mark.parametrize("arguments", [{}, {"reason": ""}], ids=["missing", "empty"])
+def test_breadth_marker_needs_a_reason(request, monkeypatch, arguments):
+    monkeypatch.setattr(request.node, "own_markers", [pytest.mark.breadth(**arguments).mark])
+    with pytest.raises(pytest.UsageError, match="marked as breadth without a reason"):
+        tiers.case_of(request.node)
 
 
 def test_budget_below_the_cost_of_the_required_tests_is_an_error():

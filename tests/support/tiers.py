@@ -1,11 +1,12 @@
-"""Divides the tests among `make test`, the gate and `make release-check` by their recorded costs.
+"""Divides the tests among `make test`, the gate and `make release-check`.
 
-A tier has the tests that it requires, and all others that cost no more than its cutoff. `make durations` sets each
-cutoff as high as the tier's budget allows. The cutoffs are stored, so a test's tier depends neither on the machine nor
-on which other modules are collected.
+The gate runs every test that is not marked `breadth` with a reason, and `make release-check` runs the marked ones.
+Recorded costs never move a test out of the gate. If they exceed its budget, a check fails (`over_budget`).
 
-Tests outside the quick tier get the marker `slow`, and those outside the gate get `breadth` too. A test without a
-record gets `unrecorded`, and counts as free, so that a new test runs at once.
+`make test` has the tests that it requires, and all others that cost no more than a cutoff. `make durations` sets the
+cutoff as high as the budget allows. It is stored, so a test's tier depends neither on the machine nor on which other
+modules are collected. Tests outside `make test` get the marker `slow`. A test without a record gets `unrecorded`, and
+counts as free, so that a new test runs at once.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import json
 import os
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -29,8 +30,8 @@ GATE_BUDGET_MS = 2_000_000
 """This includes the quick tests."""
 MODULE_SAMPLE_MS_MAX = 500
 """A module's cheapest test is quick unless it costs more than this."""
-NEVER_QUICK = {"slow", "fuzz", "alone", "live_postgres", "old_releases"}
-ALWAYS_IN_GATE = {"gate", "alone"}
+NEVER_QUICK = {"slow", "breadth", "fuzz", "alone", "live_postgres", "old_releases"}
+COSTLIEST_LISTED = 25
 COLLECTED = pytest.StashKey[tuple[list[pytest.Item], Costs]]()
 """All collected tests, including those that `-m` deselects, and the costs that decided their tiers."""
 
@@ -68,24 +69,34 @@ class Suite:
     def total_ms(self, cases: Iterable[Case]) -> int:
         return sum(self._costs[key] for key in _keys_of(cases))
 
-    def _cheapest(self, cases: list[Case], group_of: Callable[[Key], Hashable]) -> set[Case]:
-        cheapest: dict[Hashable, Case] = {}
+    def _cheapest_of_each_module(self, cases: list[Case]) -> set[Case]:
+        cheapest: dict[str, Case] = {}
         for case in sorted(cases, key=lambda case: (self._price_ms[case], case.key)):
-            cheapest.setdefault(group_of(case.key), case)
+            cheapest.setdefault(case.key.module, case)
         return set(cheapest.values())
 
     def quick_tier(self) -> Tier:
         eligible = [case for case in self._cases if not case.markers & NEVER_QUICK]
-        cheapest = self._cheapest(eligible, lambda key: key.module)
+        cheapest = self._cheapest_of_each_module(eligible)
         samples = {case for case in cheapest if self.total_ms([case]) <= MODULE_SAMPLE_MS_MAX}
         representatives = {case for case in self._cases if "representative" in case.markers}
         return Tier(samples | representatives, eligible)
 
-    def gate_tier(self, quick: set[Case]) -> Tier:
-        required = quick | {case for case in self._cases if case.markers & ALWAYS_IN_GATE}
-        covered = {_function_of(case.key) for case in required}
-        uncovered = [case for case in self._cases if _function_of(case.key) not in covered]
-        return Tier(required | self._cheapest(uncovered, _function_of), self._cases)
+    def over_budget(self, budget_ms: int) -> str:
+        """Return a report with the gate's costliest test functions if its tests exceed the budget, or else ""."""
+        in_gate = [case for case in self._cases if "breadth" not in case.markers]
+        total_ms = self.total_ms(in_gate)
+        if total_ms <= budget_ms:
+            return ""
+        functions_ms: Counter[str] = Counter()
+        for case in in_gate:
+            functions_ms[f"{case.key.module}::{case.key.function}"] += self._price_ms[case]
+        lines = [
+            f"The gate's tests cost {total_ms:,} ms, but its budget is {budget_ms:,} ms. Make some cheaper, or mark "
+            "them as `breadth` with a reason. These cost most:",
+            *(f"{cost_ms:>9,} ms  {name}" for name, cost_ms in functions_ms.most_common(COSTLIEST_LISTED)),
+        ]
+        return "\n".join(lines)
 
     def select(self, tier: Tier, cutoff_ms: int) -> set[Case]:
         return tier.required | {case for case in tier.optional if self._price_ms[case] <= cutoff_ms}
@@ -104,31 +115,28 @@ class Suite:
         return cutoffs[affordable - 1]
 
 
-def _function_of(key: Key) -> tuple[str, str]:
-    return key.module, key.function
-
-
 def _keys_of(cases: Iterable[Case]) -> set[Key]:
     return {key for case in cases for key in (case.key, *case.fixtures)}
 
 
 def case_of(item: pytest.Item) -> Case:
     key = durations.key_of(item)
+    if any(not marker.kwargs.get("reason") for marker in item.iter_markers("breadth")):
+        raise pytest.UsageError(f"{item.nodeid} is marked as breadth without a reason")
     markers = frozenset(marker.name for marker in item.iter_markers())
     return Case(key, markers, frozenset(Key(key.module, FIXTURES, name) for name in item.fixturenames))
 
 
 def fit_budgets(root: Path, cases: list[Case]) -> None:
-    """Store the cutoffs that fill the budgets, and delete the records of tests that no longer exist."""
+    """Store the cutoff that fills the budget of `make test`, and delete the records of tests that no longer exist."""
     used = _keys_of(cases)
     costs = {key: cost_ms for key, cost_ms in durations.load(root).items() if key in used}
     suite = Suite(cases, costs)
-    quick = suite.quick_tier()
-    quick_ms = suite.highest_cutoff_ms(quick, QUICK_BUDGET_MS)
-    gate = suite.gate_tier(suite.select(quick, quick_ms))
-    gate_ms = suite.highest_cutoff_ms(gate, GATE_BUDGET_MS)
+    quick_ms = suite.highest_cutoff_ms(suite.quick_tier(), QUICK_BUDGET_MS)
     durations.save(root, costs)
-    (root / CUTOFFS_FILE).write_text(json.dumps({"quick_ms": quick_ms, "gate_ms": gate_ms}) + "\n", "ascii")
+    (root / CUTOFFS_FILE).write_text(json.dumps({"quick_ms": quick_ms}) + "\n", "ascii")
+    if report := suite.over_budget(GATE_BUDGET_MS):
+        raise pytest.UsageError(report)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -141,7 +149,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_collection_modifyitems(
     session: pytest.Session, config: pytest.Config, items: list[pytest.Item]
 ) -> None:
-    """Add the markers of the tiers, before `-m` selects by them."""
+    """Add the markers `slow` and `unrecorded`, before `-m` selects by them."""
     cases = [case_of(item) for item in items]
     if config.getoption("fit_budgets"):
         if session.testsfailed or config.args_source is pytest.Config.ArgsSource.ARGS:
@@ -151,14 +159,11 @@ def pytest_collection_modifyitems(
     cutoffs = json.loads((config.rootpath / CUTOFFS_FILE).read_text("ascii"))
     suite = Suite(cases, costs)
     quick = suite.select(suite.quick_tier(), cutoffs["quick_ms"])
-    gate = suite.select(suite.gate_tier(quick), cutoffs["gate_ms"])
     for item, case in zip(items, cases, strict=True):
         if case.key not in costs:
             item.add_marker("unrecorded")
         if case not in quick:
             item.add_marker("slow")
-        if case not in gate:
-            item.add_marker("breadth")
     config.stash[COLLECTED] = (items.copy(), costs)
 
 

@@ -122,6 +122,7 @@ def test_transactions_commit_while_the_disk_of_the_leaseholder_is_stalled(cluste
     assert balances(cluster) == [(99,), (101,)]
 
 
+@pytest.mark.breadth(reason="The gate injects each of the two faults on its own.")
 def test_node_with_a_faked_clock_survives_a_stalled_disk(tmp_path: Path) -> None:
     if faketime_library() is None:
         pytest.skip("libfaketime is not installed (Debian: faketime)")
@@ -135,6 +136,7 @@ def test_node_with_a_faked_clock_survives_a_stalled_disk(tmp_path: Path) -> None
         assert cluster.connect(1, autocommit=True).execute("SELECT count(*) FROM t").fetchall() == [(0,)]
 
 
+@pytest.mark.breadth(reason="It starts several clusters to test one detail of the test cluster.")
 def test_node_numbers_are_the_ids_that_sql_reports(tmp_path: Path) -> None:
     query = "SELECT node_id FROM txndb_internal.nodes WHERE is_gateway"
     with RealCluster(tmp_path, 5) as cluster:

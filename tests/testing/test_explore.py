@@ -11,11 +11,16 @@ import pytest
 from sqlalchemy import text
 
 import txndb
+from tests.support.breadth import only_in_gate
 from tests.support.client.exploring import COUNTER, every_increment_counts, failure_of, increment
 from tests.support.client.planted_bugs import BUGS, explore
 from txndb.testing.errors import UsageError
 from txndb.testing.explore.plans import NODE_FAULTS
 from txndb.testing.world import SimulatedCluster
+
+PROGRAMS = only_in_gate(
+    ("write skew", "lock order", "side effect"), BUGS, reason="The gate explores three of these programs."
+)
 
 
 @pytest.fixture
@@ -24,14 +29,14 @@ def world():
         yield made
 
 
-@pytest.mark.parametrize("name", BUGS)
+@pytest.mark.parametrize("name", PROGRAMS)
 def test_planted_bug_is_found_and_shrunk(world, name):
     report = str(failure_of(explore, world, name, fixed=False, shrink_seconds=600))
     assert BUGS[name].evidence in report
     assert int(re.search(r"shrunk to \d clients?, (\d+) operation", report)[1]) <= BUGS[name].operations_max
 
 
-@pytest.mark.parametrize("name", BUGS)
+@pytest.mark.parametrize("name", PROGRAMS)
 def test_corrected_program_passes(world, name):
     assert explore(world, name, fixed=True, seeds=8).ok > 30
 
@@ -48,6 +53,7 @@ def test_node_faults_are_injected_and_shown(world, fault):
     assert re.search(r"\*\*\* node \d.* (killed|lost power|paused|isolated)", report)
 
 
+@pytest.mark.breadth(reason="It tests a testing tool, of which the gate runs the main path.")
 def test_report_of_an_async_engine_has_source_lines_and_repeats_from_its_seed(world):
     engine = world.create_async_engine()
 

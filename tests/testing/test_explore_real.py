@@ -21,6 +21,7 @@ def cluster(tmp_path_factory):
         yield made
 
 
+@pytest.mark.breadth(reason="It tests a testing tool, of which the gate runs the main path.")
 def test_blind_retry_is_found_with_its_source_lines(cluster):
     options = {"faults": ["disconnect_after_commit"], "shrink_seconds": 2}
     report = str(failure_of(explore, cluster, "blind retry", fixed=False, **options))
@@ -57,6 +58,7 @@ def test_four_drivers_pass_under_connection_faults(cluster):
     assert passed.ok and passed.failed and passed.unknown
 
 
+@pytest.mark.breadth(reason="It tests a testing tool, of which the gate runs the main path.")
 @pytest.mark.parametrize("fault", ["kill", "pause", "partition"])
 def test_node_faults_are_injected_and_healed(cluster, fault):
     if fault == "kill":

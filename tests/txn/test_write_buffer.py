@@ -10,6 +10,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from tests.support.breadth import first_seeds_in_gate
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.errors import DiskFullError, LimitError, TxndbError
 from txndb.memory.budget import MemoryBudget, MemoryScratch
@@ -62,7 +63,7 @@ def check_reads(rng, buffer, savepoint, expected):
 
 
 @pytest.mark.parametrize("memory_bytes", [1, 700, 4000, 1_000_000])
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", first_seeds_in_gate(2, range(8)))
 def test_W1_buffer_can_be_read_at_or_rolled_back_to_a_savepoint(seed, memory_bytes):
     rng = Random(seed)
     files = Files()

@@ -302,6 +302,7 @@ def test_read_of_a_write_rolled_back_to_a_savepoint_is_detected() -> None:
     assert any("rolled back" in text for text in found)
 
 
+@pytest.mark.breadth(reason="It tests a checker of the simulator, which few changes concern.")
 def test_ddl_workload_detects_a_stale_index_value_that_compares_equal_to_the_new_value(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -313,6 +314,7 @@ def test_ddl_workload_detects_a_stale_index_value_that_compares_equal_to_the_new
     assert "table forms holds" in run_seed(request, 1)[0].violation
 
 
+@pytest.mark.breadth(reason="It tests a checker of the simulator, which few changes concern.")
 def test_ddl_workload_detects_a_foreign_key_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     async def unchecked(*_: object) -> None:
         return None

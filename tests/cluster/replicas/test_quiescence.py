@@ -82,6 +82,7 @@ def test_write_succeeds_after_the_leader_of_a_quiesced_range_is_isolated() -> No
     assert world.at(other, "INSERT INTO t VALUES (2, 2) RETURNING v") == [(2,)]
 
 
+@pytest.mark.breadth(reason="It repeats the gate's simulations with another setting.")
 def test_simulation_passes_when_ranges_quiesce_after_one_tick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("txndb.ranges.replica.QUIESCE_TICKS", 1)
     quiesce, quiesced = Raft.quiesce, []

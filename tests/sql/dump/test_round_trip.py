@@ -64,6 +64,7 @@ def test_dump_round_trips_between_txndb_and_postgres(
     )
 
 
+@pytest.mark.breadth(reason="The gate makes a round trip with a dump of the main kinds of objects.")
 @pytest.mark.process
 def test_pg_dump_and_pg_restore_work_with_parallel_jobs(
     node_url: str, peer_version: int, tmp_path: Path
@@ -132,6 +133,7 @@ def test_dumps_keep_reference_tables(txndb_url: str) -> None:
     assert run("psql", second, "-XAtc", places).split() == [b"products|txndb_reference", b"sales|"]
 
 
+@pytest.mark.breadth(reason="The gate makes a round trip with a dump of the main kinds of objects.")
 @pytest.mark.process
 def test_large_objects_round_trip_and_a_template_copy_dumps_alike(postgres_url: str, txndb_url: str) -> None:
     script = b"""SELECT lo_from_bytea(7, repeat('ab', 20000)::bytea), lo_create(8); COMMENT ON LARGE OBJECT 7 IS 'note';
@@ -151,6 +153,7 @@ def test_large_objects_round_trip_and_a_template_copy_dumps_alike(postgres_url: 
     assert (definitions(copy), rows(copy)) == model
 
 
+@pytest.mark.breadth(reason="The gate makes a round trip with a dump of the main kinds of objects.")
 @pytest.mark.process
 def test_what_is_restored_from_the_history_has_the_same_dump(node_url: str, peer_version: int) -> None:
     client = Client(peer_version)
@@ -175,6 +178,7 @@ CREATE VIEW pivoted AS SELECT * FROM crosstab('SELECT 1, 2, 3', 'VALUES (2)') AS
 """.encode()
 
 
+@pytest.mark.breadth(reason="The gate makes a round trip with a dump of the main kinds of objects.")
 @pytest.mark.process
 def test_xml_and_crosstab_round_trip(model_url: str, node_url: str, peer_version: int) -> None:
     client = Client(peer_version)

@@ -9,6 +9,7 @@ import pytest
 
 from tests.fuzz.differential.graphs import Graph, GraphChanges
 from tests.fuzz.differential.tree import POSTGRES
+from tests.support.breadth import first_seeds_in_gate
 from tests.support.sql.harness import Database, error_of, new_session, outcome, rows, run_async
 from txndb.releases.versions import Since
 from txndb.sql.executor.constraints import child_search, constraint_queue
@@ -38,7 +39,7 @@ async def outcomes_in_graph(seed, *, memory_bytes=None):
     return outcomes
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", first_seeds_in_gate(2, range(6)))
 def test_sets_and_caches_give_the_results_of_running_each_row_alone(seed, monkeypatch):
     usual = run_async(outcomes_in_graph(seed))
     short_of_memory = run_async(outcomes_in_graph(seed, memory_bytes=2000))

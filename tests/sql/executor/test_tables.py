@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.breadth import first_seeds_in_gate
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.encoding.keys import prefix_end, table_prefix
 from txndb.ranges.lockitems import EXCLUSIVE
@@ -78,7 +79,7 @@ LATER_CHANGES = (
 )
 
 
-@pytest.mark.parametrize("seed", range(16))
+@pytest.mark.parametrize("seed", first_seeds_in_gate(4, range(16)))
 def test_indexes_stay_consistent_under_random_writes_and_ddl(seed: int) -> None:
     async def run() -> None:
         db = Database()

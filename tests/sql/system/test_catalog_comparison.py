@@ -5,8 +5,9 @@ import fnmatch
 import psycopg
 import pytest
 
+from tests.support.postgres.plugin import PEER_VERSIONS
 from tests.support.postgres.reference import empty_database
-from tests.support.postgres.server import NEWEST_VERSION, REFERENCE_VERSION, behaving_as
+from tests.support.postgres.server import behaving_as
 from tests.support.sql.catalog_comparison import (
     added_rows,
     differences,
@@ -22,7 +23,7 @@ from txndb.tools.localcluster import LocalCluster
 pytestmark = pytest.mark.process
 
 
-@pytest.fixture(scope="module", params=[REFERENCE_VERSION, NEWEST_VERSION])
+@pytest.fixture(scope="module", params=PEER_VERSIONS)
 def peer_version(request):
     return request.param
 
@@ -51,6 +52,7 @@ def check_documented(names, patterns):
     assert [pattern for pattern, matched in matches.items() if not matched] == []
 
 
+@pytest.mark.breadth(reason="It checks the manual's list of differences, which must be right in a release.")
 def test_every_difference_in_the_rows_of_user_objects_is_documented(model_url, node_url, peer_version):
     references = referenced_catalogs(model_url)
     with empty_database(model_url, "compared") as theirs, empty_database(node_url, "compared") as ours:
@@ -64,6 +66,7 @@ def test_every_difference_in_the_rows_of_built_in_objects_is_documented(connecti
     check_documented(differing_built_in_rows(*connections), known_patterns("built_in_rows", peer_version))
 
 
+@pytest.mark.breadth(reason="It checks the manual's list of differences, which must be right in a release.")
 def test_every_missing_function_operator_and_cast_is_documented(connections, model_url, peer_version):
     missing = missing_built_ins(*connections, referenced_catalogs(model_url))
     check_documented(missing.difference(REFUSED), known_patterns("built_ins", peer_version))

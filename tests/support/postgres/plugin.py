@@ -10,6 +10,7 @@ from functools import cache
 import psycopg
 import pytest
 
+from tests.support.breadth import only_in_gate
 from tests.support.postgres.records import Mode, Records
 from tests.support.postgres.server import (
     NEWEST_VERSION,
@@ -20,6 +21,11 @@ from tests.support.postgres.server import (
     temporary_postgres,
 )
 
+PEER_VERSIONS = only_in_gate(
+    [NEWEST_VERSION],
+    [REFERENCE_VERSION, NEWEST_VERSION],
+    reason="The gate makes the same check with the newest PostgreSQL.",
+)
 MARKERS_BY_FIXTURE = {
     "postgres_url": "live_postgres",
     "newest_postgres_url": "live_postgres",
@@ -111,7 +117,7 @@ def start_peer() -> Iterator[Callable[[int], str]]:
         yield start
 
 
-@pytest.fixture(params=[REFERENCE_VERSION, NEWEST_VERSION])
+@pytest.fixture(params=PEER_VERSIONS)
 def peer_version(request: pytest.FixtureRequest) -> int:
     return request.param
 

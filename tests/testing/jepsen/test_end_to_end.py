@@ -20,6 +20,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
+from tests.support.breadth import only_in_gate
 from tests.support.jepsen import prolong_run
 from tests.support.skips import Capability, require
 from tests.support.waiting import wait_until
@@ -33,6 +34,7 @@ from txndb.testing.jepsen.run import remove_leftovers
 from txndb.workloads.api import ConnectionLostError
 
 
+@pytest.mark.breadth(reason="The gate runs this workload on real processes in `test_nemesis.py`.")
 @pytest.mark.process
 def test_list_append_workload_finds_no_violation_while_nodes_are_killed_and_paused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -68,7 +70,14 @@ def processes_of(directory: Path) -> list[int]:
 
 
 @pytest.mark.process
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.parametrize(
+    "number",
+    only_in_gate(
+        [signal.SIGKILL],
+        [signal.SIGINT, signal.SIGTERM, signal.SIGKILL],
+        reason="The gate tests the signal that cannot be caught.",
+    ),
+)
 def test_interrupted_jepsen_run_leaves_no_processes_or_network_namespaces(
     tmp_path: Path, number: signal.Signals
 ) -> None:

@@ -73,6 +73,7 @@ def test_node_exit_is_reported_unless_it_was_expected(fleet: Fleet) -> None:
     assert fleet.restart_down_nodes()
 
 
+@pytest.mark.breadth(reason="It tests a testing tool, of which the gate runs the main path.")
 @pytest.mark.process
 def test_late_exit_for_lack_of_space_is_excused_only_if_that_process_had_a_full_disk(tmp_path, monkeypatch):
     require(Capability.MOUNTS)
