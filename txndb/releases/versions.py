@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
-RELEASE: Final = "0.22.0"
-"""The version of this program. Its minor number is `BINARY_VERSION`."""
+RELEASE: Final = "0.22.0.dev0"
+"""The version of this program. Its minor number is `BINARY_VERSION`, and only a release lacks the ending `.dev0`."""
 BINARY_VERSION: Final = 22
 """The newest cluster version that this program understands. Each release that adds a format or a message raises it."""
 

@@ -8,7 +8,6 @@ from typing import Final
 import click
 
 from txndb.host.platform import use_utf8_for_pipes
-from txndb.releases.versions import RELEASE
 from txndb.server.cli import COMMANDS as SERVER
 from txndb.server.cli import require_node_platform
 from txndb.server.lazygroup import Commands, LazyGroup
@@ -38,6 +37,14 @@ def _show_warning(message: Warning | str, *_: object, **__: object) -> None:
     click.echo(f"WARNING:  {message}", err=True)
 
 
+def _show_version(context: click.Context, _: click.Parameter, is_given: bool) -> None:
+    if is_given and not context.resilient_parsing:
+        from txndb.releases import build  # Its imports would slow down every other command.
+
+        click.echo(f"txndb, version {build.describe()}")
+        context.exit()
+
+
 class _Commands(LazyGroup):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name in ("sim", "jepsen"):  # Their modules import those of a node.
@@ -48,7 +55,14 @@ class _Commands(LazyGroup):
 @click.group(
     cls=_Commands, commands_by_name=_COMMANDS, context_settings={"help_option_names": ["-h", "--help"]}
 )
-@click.version_option(RELEASE, prog_name="txndb")
+@click.option(
+    "--version",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_show_version,
+    help="Show the version and exit.",
+)
 def main() -> None:
     """txndb: a distributed transactional SQL database."""
     use_utf8_for_pipes()

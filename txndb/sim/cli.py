@@ -185,7 +185,7 @@ sim = command
 
 
 def _build() -> str:
-    """Name the code that runs: a checkout by its commit, and an installed package by its version."""
+    """Name the code that runs: by its commit if that is known, and otherwise by its version."""
     return f"commit of release {__version__}" if commit() == "unknown" else f"commit {commit()}"
 
 

@@ -14,11 +14,11 @@ import threading
 from collections.abc import Callable, Generator, Iterable
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from multiprocessing import get_context
-from pathlib import Path
 from typing import Final
 
 import msgspec
 
+from txndb.releases import build
 from txndb.sim.machine.host import Parts
 from txndb.sim.options import WorldOptions, draw_options
 from txndb.sim.replay import FORMAT, Replay
@@ -211,13 +211,5 @@ def replay_of(options: WorldOptions, report: Report, parts: str) -> Replay:
 
 
 def commit() -> str:
-    """Return the Git commit of the checkout that this code runs from, or "unknown"."""
-    git = Path(__file__).resolve().parents[2] / ".git"
-    head = git / "HEAD"
-    if not head.is_file():
-        return "unknown"
-    text = head.read_text().strip()
-    if not text.startswith("ref: "):
-        return text[:12]
-    ref = git / text.removeprefix("ref: ")
-    return ref.read_text().strip()[:12] if ref.is_file() else "unknown"
+    """Return the Git commit of the code that runs, or "unknown"."""
+    return build.commit() or "unknown"
