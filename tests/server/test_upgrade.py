@@ -1,17 +1,14 @@
 """Tests of rolling upgrades and downgrades under load. The earlier releases are extracted from Git history."""
 
-import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from pathlib import Path
 
 import pytest
 
 import txndb
 from tests.support.breadth import only_in_gate
-from tests.support.releases import RELEASES
-from tests.support.skips import Capability, require
+from tests.support.releases import RELEASES, extract
 from txndb.errors import StoreError
 from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.testing.cluster import free_port
@@ -40,12 +37,7 @@ def use_definitions(nodes):
 @pytest.fixture
 def old(tmp_path, version):
     """Extract an earlier release, and return the environment variables that make a node run it."""
-    require(Capability.GIT_HISTORY)
-    done = subprocess.run(
-        ["git", "archive", RELEASES[version], "txndb"], cwd=Path(__file__).parents[2], capture_output=True
-    )
-    assert done.returncode == 0, done.stderr
-    subprocess.run(["tar", "-x", "-C", tmp_path], input=done.stdout, check=True)
+    extract(RELEASES[version], tmp_path, "txndb")
     return {"PYTHONPATH": str(tmp_path), "PYTHONSAFEPATH": "1"}
 
 

@@ -1,6 +1,9 @@
 """The earlier releases of txndb, which tests take from the Git history."""
 
-from tests.support.skips import FIRST_RELEASE
+import subprocess
+from pathlib import Path
+
+from tests.support.skips import FIRST_RELEASE, Capability, require
 
 RELEASES = {
     1: FIRST_RELEASE,
@@ -26,3 +29,10 @@ RELEASES = {
 }
 """The Git commit that stands for each earlier release, by that release's cluster version."""
 LAST_RELEASE = RELEASES[max(RELEASES)]
+
+
+def extract(commit: str, directory: Path, *paths: str) -> None:
+    """Write some paths of a commit to a directory. Skip the test if the Git history is missing."""
+    require(Capability.GIT_HISTORY)
+    archive = subprocess.check_output(["git", "archive", commit, *paths], cwd=Path(__file__).parents[2])
+    subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)

@@ -3,6 +3,8 @@
 A former name gives the same module object as the current one, so classes keep their identity, and a patch through one
 name shows through the other. Two former names now belong to packages, which only pass look-ups on to the module. txndb
 itself imports only the current names.
+
+The table is closed. An entry follows its module, but an internal module that moves for the first time gets none.
 """
 
 from __future__ import annotations

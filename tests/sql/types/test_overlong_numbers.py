@@ -199,7 +199,9 @@ async def is_internal_error(session, sql):
         await session.execute("ROLLBACK")
 
 
-@pytest.mark.breadth(reason="It tries every function and type. The gate tries parameters, COPY and the driver.")
+@pytest.mark.breadth(
+    reason="It tries every function and type. The gate tries parameters, COPY and the driver."
+)
 @pytest.mark.parametrize(
     ("places", "number"),
     [

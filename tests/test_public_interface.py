@@ -1,0 +1,97 @@
+"""The public interface keeps everything that the last release offered."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import click
+import pytest
+
+from tests.support import public_names
+from tests.support.public_names import Interface
+from tests.support.releases import LAST_RELEASE, extract
+from txndb.releases.aliases import ALIASES
+
+ROOT = Path(__file__).parents[1]
+GENERATED_PAGES = ("docs/reference/metrics.md", "docs/reference/settings.md")
+ALIAS_COUNT = 200
+
+
+@pytest.fixture(scope="module")
+def last_release(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("release")
+    extract(LAST_RELEASE, directory, "txndb", *GENERATED_PAGES)
+    return directory
+
+
+def interface_in(directory):
+    environment = os.environ | {"PYTHONPATH": str(directory), "PYTHONSAFEPATH": "1"}
+    printed = subprocess.check_output([sys.executable, public_names.__file__], env=environment)
+    return Interface(**json.loads(printed))
+
+
+@pytest.mark.old_releases
+def test_imports_and_commands_of_the_last_release_are_kept(last_release):
+    pytest.importorskip("dask")
+    earlier = interface_in(last_release)
+    assert {"txndb.Cursor.fetchmany", "txndb backup restore", "txndb start --store"} <= set(earlier.offered)
+    assert interface_in(ROOT).breaks_of(earlier) == []
+
+
+@pytest.mark.old_releases
+@pytest.mark.parametrize("page", GENERATED_PAGES)
+def test_metrics_and_settings_of_the_last_release_are_kept(last_release, page):
+    earlier, current = (
+        set(re.findall(r"^\| `([^`]+)`", (root / page).read_text("utf-8"), re.MULTILINE))
+        for root in (last_release, ROOT)
+    )
+    assert len(earlier) > 20
+    assert earlier - current == set()
+
+
+def test_manual_lists_the_modules_that_are_compared():
+    page = (ROOT / "docs/reference/public-interface.md").read_text("utf-8")
+    listed = re.findall(r"`(txndb[\w.]*)`", "".join(re.findall(r"^\| `txndb[^|]*", page, re.MULTILINE)))
+    assert sorted(listed) == sorted([*public_names.MODULES, *public_names.SINGLE_NAMES])
+
+
+def test_modules_that_move_get_no_further_aliases():
+    assert len(ALIASES) == ALIAS_COUNT
+
+
+def interface_of(source):
+    namespace = {"__name__": "txndb.example", "click": click}
+    exec(source, namespace)
+    interface = Interface()
+    if isinstance(namespace["f"], click.Command):
+        interface.add_command("f", namespace["f"])
+    else:
+        interface.add_object("f", namespace["f"])
+    return interface
+
+
+FUNCTION = "def f(a, b=1): ..."
+CLASS = "class f(ValueError):\n def read(self): ..."
+COMMAND = "@click.command()\n@click.option({})\ndef f(): ..."
+
+
+@pytest.mark.parametrize(
+    ("earlier", "later", "expected"),
+    [
+        (FUNCTION, "def f(a=0, b=1, c=2): ...", None),
+        (FUNCTION, "def f(a, c=2, b=1): ...", "b at position 1"),
+        (FUNCTION, "def f(a, b=2): ...", "default b=1"),
+        (FUNCTION, "def f(a, b=1, *, c): ...", "now requires c"),
+        (CLASS, CLASS.replace("read", "get"), "f.read"),
+        (CLASS, CLASS.replace("ValueError", "OSError"), "caught as ValueError"),
+        (COMMAND.format("'--a'"), COMMAND.format("'--a', '--b'"), None),
+        (COMMAND.format("'--a'"), COMMAND.format("'--b'"), "f --a"),
+        (COMMAND.format("'--a', default=1"), COMMAND.format("'--a', default=2"), "default --a 1"),
+    ],
+)
+def test_comparison_reports_breaks_but_not_additions(earlier, later, expected):
+    breaks = interface_of(later).breaks_of(interface_of(earlier))
+    assert any(expected in line for line in breaks) if expected else breaks == []
