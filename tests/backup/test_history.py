@@ -48,6 +48,7 @@ def test_restore_knows_for_every_integer_descriptor_field_whether_it_holds_an_ob
         connection_limit valid_until referenced_by min_rowid job_number revision skip_lsn reference_version
         function_version stemmer_version unaccent_version"""
     structs = [s for s in vars(descriptors).values() if isinstance(s, type) and issubclass(s, msgspec.Struct)]
-    structs.remove(descriptors.SqlType)  # It is imported there, but no descriptor holds one.
+    structs.remove(descriptors.SqlType)  # These two are imported there, but no descriptor holds one.
+    structs.remove(descriptors.IndexMethod)
     numbers = {name for s in structs for name, type_ in s.__annotations__.items() if "int" in type_}
     assert {name for name in numbers if not holds_ids(name)} == set(others.split())
