@@ -84,3 +84,24 @@ def test_package_inside_another_projects_checkout_has_only_its_recorded_commit(c
     packages = checkout / ".venv" / "site-packages"
     install(packages, origin)
     assert build.commit(packages) == expected
+
+
+@pytest.mark.parametrize("text", ["{", "null", '{"vcs_info": {}}', '{"vcs_info": {"commit_id": 5}}', "\xff"])
+def test_commit_is_unknown_if_the_installers_record_is_malformed(tmp_path, text):
+    install(tmp_path, None)
+    (tmp_path / "txndb-1.dist-info" / "direct_url.json").write_text(text, "latin-1")
+    assert build.commit(tmp_path) is None
+
+
+def test_package_installed_at_the_top_of_another_projects_checkout_does_not_get_its_commit(checkout):
+    install(checkout, None)
+    assert build.commit(checkout) is None
+
+
+def test_checkout_ignores_the_repository_that_a_git_hook_names(checkout, tmp_path, monkeypatch):
+    head = git(checkout, "rev-parse", "HEAD")[:12]
+    git(tmp_path, "init", "--quiet", "other")
+    git(tmp_path / "other", "commit", "--quiet", "--allow-empty", "--message=Other")
+    monkeypatch.setenv("GIT_DIR", str(tmp_path / "other" / ".git"))
+    monkeypatch.setenv("GIT_INDEX_FILE", str(tmp_path / "other" / ".git" / "index"))
+    assert build.commit(checkout) == head
