@@ -5,6 +5,7 @@ import os
 import re
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import click
@@ -17,13 +18,14 @@ from txndb.releases.aliases import ALIASES
 
 ROOT = Path(__file__).parents[1]
 GENERATED_PAGES = ("docs/reference/metrics.md", "docs/reference/settings.md")
+SYSTEM_TABLES_PAGE = "docs/reference/system-tables.md"
 ALIAS_COUNT = 200
 
 
 @pytest.fixture(scope="module")
 def last_release(tmp_path_factory):
     directory = tmp_path_factory.mktemp("release")
-    extract(LAST_RELEASE, directory, "txndb", *GENERATED_PAGES)
+    extract(LAST_RELEASE, directory, "txndb", "pyproject.toml", SYSTEM_TABLES_PAGE, *GENERATED_PAGES)
     return directory
 
 
@@ -50,6 +52,33 @@ def test_metrics_and_settings_of_the_last_release_are_kept(last_release, page):
     )
     assert len(earlier) > 20
     assert earlier - current == set()
+
+
+def internal_columns_in(directory):
+    page = (directory / SYSTEM_TABLES_PAGE).read_text("utf-8")
+    rows = re.findall(r"^\| `(\w+)` \| (.*) \|$", page, re.MULTILINE)
+    return {(table, column) for table, columns in rows for column in re.findall(r"`(\w+)`", columns)}
+
+
+def entry_points_in(directory):
+    project = tomllib.loads((directory / "pyproject.toml").read_text("utf-8"))["project"]
+    groups = project["entry-points"] | {"scripts": project["scripts"]}
+    return {(group, name) for group, names in groups.items() for name in names}
+
+
+@pytest.mark.old_releases
+@pytest.mark.parametrize(
+    ("names_in", "example"),
+    [
+        (internal_columns_in, ("ranges", "leaseholder")),
+        (entry_points_in, ("sqlalchemy.dialects", "txndb.aio")),
+    ],
+    ids=["columns of txndb_internal", "entry points"],
+)
+def test_columns_and_entry_points_of_the_last_release_are_kept(last_release, names_in, example):
+    earlier = names_in(last_release)
+    assert example in earlier
+    assert earlier - names_in(ROOT) == set()
 
 
 def test_manual_lists_the_modules_that_are_compared():
