@@ -19,7 +19,7 @@ Limits: the filter never fails a single autocommit statement, because the server
 (rule K6). It never fails ROLLBACK.
 It also never fails COPY, or an implicit transaction of several statements in one simple query or before one
 Sync, although the server may fail these with 40001. Within a block, several statements in one simple query count as
-one.
+one. A block is not failed if AND CHAIN has begun it, or a BEGIN that is not the first statement of its query.
 
 The message formats are from the PostgreSQL 15 documentation, chapter 55.7. The modules `world` (simulated clusters) and
 `proxy` (real processes) use this filter.

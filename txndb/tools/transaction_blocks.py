@@ -2,7 +2,7 @@
 
 A client may send statements before the earlier ones are answered, so the server's transaction status comes too late to
 say whether a statement is inside a block. `TransactionBlock` predicts that from each statement's first words, and its
-owner corrects it with the status once no request is unanswered.
+owner corrects it with the status once no request is unanswered. The retry filter adopts only the end of a block.
 
 The retry filter (`txndb.tools.retryfilter`) and the tap of the test fixtures (`txndb.testing.tap`) use this module.
 """
