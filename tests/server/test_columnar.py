@@ -60,7 +60,6 @@ def test_columnar_query_is_interrupted_by_cancellation_timeout_or_shutdown(tmp_p
         assert not directory.exists()
 
 
-@pytest.mark.breadth(reason="The gate crashes nodes with columnar copies in the simulator.")
 def test_columnar_copy_of_a_table_is_rebuilt_after_a_node_crash(tmp_path):
     require(Capability.ROCKSDICT)
     with LocalCluster(tmp_path, 1) as cluster:
