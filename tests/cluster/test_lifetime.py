@@ -30,7 +30,11 @@ def test_range_that_has_had_4095_replicas_replaces_a_dead_one(monkeypatch):
 def test_metric_shows_that_an_older_cluster_runs_short_of_replica_ids(monkeypatch):
     begin_with(monkeypatch, FirstCounters(replica_sequence=3000))
     world = LeaseWorld(started=1, binary_version=Since.LONG_REPLICA_IDS - 1)
-    alerts = [name for name, share in lifetime_metrics(world.node(1)).items() if share > 0.5]
+    alerts = [
+        name
+        for name, share in lifetime_metrics(world.node(1), world.node(1).placement.store_pool.tally).items()
+        if share > 0.5
+    ]
     assert alerts == [labeled("txndb_lifetime_used_ratio", supply="replica_ids")]
 
 

@@ -34,6 +34,14 @@ def test_raft_stays_safe_under_frequent_elections() -> None:
     assert sum(len(cluster.term_leaders) for cluster in clusters) > len(chosen)
 
 
+@pytest.mark.fuzz
+def test_z2_no_quiescent_leader_has_a_lease_after_another_is_elected() -> None:
+    chosen = seeds(SEED_COUNT // 2)
+    clusters = [run_chaos(seed, size=3 + seed % 3, quiescent=True) for seed in chosen]
+    assert sum(cluster.quiescent_leases_checked for cluster in clusters) > len(chosen)
+    assert sum(len(cluster.term_leaders) for cluster in clusters) > len(chosen)
+
+
 def test_same_seed_gives_the_same_run() -> None:
     one, other = run_chaos(7), run_chaos(7)
     assert one.applied == other.applied

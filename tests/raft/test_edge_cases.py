@@ -68,8 +68,8 @@ messages = st.one_of(
         hint_index=small,
         hint_term=small,
     ),
-    st.builds(Heartbeat, **head, commit=small, sent_us=times, context=small, quiesce=st.booleans()),
-    st.builds(HeartbeatResponse, **head, sent_us=times, context=small),
+    st.builds(Heartbeat, **head, commit=small, sent_us=times, quiescence=small, quiesce=st.booleans()),
+    st.builds(HeartbeatResponse, **head, sent_us=times, quiescence=small),
     st.builds(SnapshotMessage, **head, index=small, index_term=small, config=configs),
     st.builds(TimeoutNow, **head),
 )
@@ -379,20 +379,18 @@ def test_pre_candidate_adopts_the_higher_term_of_a_rejection() -> None:
     assert (rig.raft.role, rig.raft.term) == (Role.FOLLOWER, 8)
 
 
-def test_unquiesced_leader_has_no_lease_until_a_new_heartbeat_is_acknowledged() -> None:
+def test_unquiesced_leader_keeps_its_lease_and_sends_heartbeats_at_once() -> None:
     rig = Rig()
     raft = rig.elect()
     rig.accept(TWO, THREE)
-    assert raft.quiesce() and raft.lease_until_us == 0
+    assert raft.quiesce() and raft.lease_until_us == LATE_US + 450_000
     rig.run()
     rig.sent.clear()
     raft.unquiesce(LATE_US + 5)
     rig.run()
     assert not raft.status().quiesced
     assert [message.sent_us for message in rig.take_sent(Heartbeat)] == [LATE_US + 5] * 2
-    assert raft.lease_until_us == 0, "responses to messages sent before quiescing must not count"
-    rig.step(HeartbeatResponse(ONE, TWO, raft.term, LATE_US, 0), LATE_US + 6)
-    assert raft.lease_until_us == 0
+    assert raft.lease_until_us == LATE_US + 450_000
     rig.step(HeartbeatResponse(ONE, TWO, raft.term, LATE_US + 5, 0), LATE_US + 6)
     assert raft.lease_until_us == LATE_US + 5 + 450_000
 

@@ -102,7 +102,7 @@ class ActivityCollector:
         return _encode(self._sessions.signal_here(question.process_id, terminate=question.terminate))
 
     def _local_activity(self) -> ClusterActivity:
-        holders = [replica.leaseholder for replica in self._node.store.leaders()]
+        holders = [replica.leaseholder for replica in self._node.store.active.leaders_in_use()]
         locks = [lock for holder in holders if holder is not None for lock in _locks_of(holder.locks)]
         activity = ClusterActivity(self._sessions.states(), locks)
         activity.metadata_locks = self._leases.requests.report()

@@ -52,6 +52,7 @@ from txndb.errors import (
     reasons,
 )
 from txndb.primitives.ids import NodeId
+from txndb.raft.support import NodeHeartbeat, NodeHeartbeatReply
 from txndb.ranges import api
 from txndb.resources.scheduler import Flow
 from txndb.txn.routing import RangeCache
@@ -80,6 +81,14 @@ class ReceivingNode(NodeRole, host_clock.HostClockNode, Protocol):
 
 def _on_raft(node: ReceivingNode, sender: NodeId, item: RaftEnvelope) -> None:
     node.store.on_raft(item)
+
+
+def _on_node_heartbeat(node: ReceivingNode, sender: NodeId, item: NodeHeartbeat) -> None:
+    node.store.node_heartbeats.on_heartbeat(sender, item)
+
+
+def _on_node_heartbeat_reply(node: ReceivingNode, sender: NodeId, item: NodeHeartbeatReply) -> None:
+    node.store.node_heartbeats.on_reply(sender, item)
 
 
 def _on_kv_request(node: ReceivingNode, sender: NodeId, item: KvRequest) -> None:
@@ -197,6 +206,8 @@ def _on_unanswered(node: ReceivingNode, sender: NodeId, item: Unanswered) -> Non
 
 ITEM_HANDLERS: Final[dict[type[Item], Callable[[ReceivingNode, NodeId, Any], None]]] = {
     RaftEnvelope: _on_raft,
+    NodeHeartbeat: _on_node_heartbeat,
+    NodeHeartbeatReply: _on_node_heartbeat_reply,
     KvRequest: _on_kv_request,
     KvResponse: _on_kv_response,
     WoundNotice: _on_wound,

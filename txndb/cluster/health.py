@@ -344,5 +344,5 @@ class Health:
             "txndb_event_loop_lag_seconds": node.loop_watch.lag_us / 1e6,
             "txndb_elections_won_total": node.store.flush_loop.elections_won,
             "txndb_leases_lost_total": node.store.resources.leases_lost,
-            **lifetime_metrics(node),
+            **lifetime_metrics(node, self._store_pool.tally),
         }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from txndb.cluster.placement.tally import Tally
 from txndb.cluster.role import NodeRole
 from txndb.primitives.metric_labels import labeled
 from txndb.ranges.descriptor import NODE_ID_MAX, sequence_max
@@ -13,12 +14,11 @@ TOMBSTONES_MAX: Final = 1_000_000
 """This many tombstones fill two segments of the Raft log, and take about 200 MB of memory."""
 
 
-def lifetime_metrics(node: NodeRole) -> dict[str, float]:
-    descriptors = [replica.state.descriptor for replica in node.store.leaders() if replica.state is not None]
-    replica_count = max((descriptor.next_sequence for descriptor in descriptors), default=0)
+def lifetime_metrics(node: NodeRole, tally: Tally) -> dict[str, float]:
+    tally.update(node.store)
     shares = {
-        "replica_ids": replica_count / sequence_max(node.version_in_use),
-        "range_ids": max((descriptor.range_id for descriptor in descriptors), default=0) / RANGE_ID_MAX,
+        "replica_ids": tally.next_sequence_max / sequence_max(node.version_in_use),
+        "range_ids": tally.range_id_max / RANGE_ID_MAX,
         "node_ids": node.node / NODE_ID_MAX,
         "log_segments": node.store.log.floor / SEGMENT_MAX,
         "tombstones": node.store.log.tombstone_count / TOMBSTONES_MAX,

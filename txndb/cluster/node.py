@@ -256,6 +256,7 @@ class Node:
             compile_program=self.compile_program,
             raft_options=self.options.raft,
             new_replica=self.options.new_replica,
+            incarnation=self.incarnation,
         )
         if not fresh:
             await self._reconcile()
@@ -285,6 +286,7 @@ class Node:
             if self.policy.stage(member.node) is not DecommissionStage.DECOMMISSIONED:
                 self.membership.add(member)
         self.env.transport.start(self.node, self.incarnation, self.cluster_id, self)
+        self.store.wake_queue.sweep()
         self.background_tasks.start()
         self.spawn(self.health.watch(), "health")
         is_joining = self.identity.joining
@@ -530,6 +532,7 @@ class Node:
         store = self._store
         if store is None or (slot := store.slots.get(range_id)) is None:
             return None
+        store.active.asked[slot] = None
         replica = slot.replica
         recorder = store.recorder
         span = None if recorder is None else recorder.begin(WORK, range_id, serve.__name__, None)
@@ -580,6 +583,9 @@ class Node:
 
     def send_queued(self) -> None:
         self.calls.flush()
+
+    def is_silent(self, peer: NodeId) -> bool:
+        return peer in self.routes.silent
 
     def answer_remote(self, handle: RemoteHandle, response: api.Response) -> None:
         self.calls.answer(handle, response)
@@ -674,6 +680,7 @@ class Node:
             if self._admitted and member.node not in (self.node, *self._refused) and member.address:
                 self.env.transport.set_address(member.node, member.address)
                 self.routes.add(member)
+                self.store.on_peer_incarnation(member.node, member.incarnation)
         self.engine.write(members_batch(self.membership.snapshot()))
         host_clock.on_reached(self)
 
@@ -760,12 +767,11 @@ class Node:
     def metrics(self) -> dict[str, float]:
         """Return the metrics that the page /metrics shows."""
         store = self.store
-        leaders = list(store.leaders())
-        states = [slot.replica.state for slot in store.slots.values()]
-        leaseholders = [replica.leaseholder for replica in leaders if replica.leaseholder is not None]
+        totals = self.placement.store_pool.tally.update(store)
+        holders = [replica.leaseholder for replica in store.active.leaders_in_use()]
         return {
             "txndb_ranges": float(len(store.slots)),
-            "txndb_leases": float(len(leaders)),
+            "txndb_leases": float(totals.serving),
             "txndb_transactions_open": float(len(self.transactions)),
             "txndb_raft_log_flushes_total": float(store.flush_loop.flush_count),
             "txndb_raft_entries_applied_total": float(store.flush_loop.applied_count),
@@ -775,10 +781,10 @@ class Node:
             "txndb_write_stall_seconds_total": store.capacity.stalled_s,
             "txndb_cluster_version": float(self.version.in_use),
             "txndb_nearby_reads_total": self.follower_reads.served_count,
-            "txndb_replica_bytes": sum(state.size_bytes for state in states if state is not None),
+            "txndb_replica_bytes": totals.size_bytes,
             labeled("txndb_store_bytes", part="engine"): store.capacity.stored_bytes,
             labeled("txndb_store_bytes", part="raft_log"): store.log.disk_bytes(),
-            "txndb_lock_waiters": sum(len(leaseholder.locks.queue) for leaseholder in leaseholders),
+            "txndb_lock_waiters": sum(len(holder.locks.queue) for holder in holders if holder is not None),
             **self.contention.wait_durations.samples("txndb_lock_wait_duration_seconds"),
             **store.flush_loop.flush_durations.samples("txndb_disk_sync_duration_seconds"),
             **self.loop_watch.delays.samples("txndb_event_loop_delay_seconds"),
@@ -814,7 +820,7 @@ class Node:
         return {
             "range": replica.range_id,
             "replica": replica.replica_id,
-            "leads": replica.leaseholder is not None and replica.leaseholder.serving,
+            "leads": replica.is_serving,
             "leader_node": node_of(replica.leader) if replica.leader else 0,
             "term": replica.raft.term,
             "applied": state.applied_index if state is not None else 0,

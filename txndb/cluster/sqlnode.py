@@ -349,7 +349,7 @@ class SqlNode:
         """Drop a node's temporary objects as soon as it has been removed."""
         if (count := len(self._removed_nodes())) != self._removed_count:
             self._removed_count = count
-            if any(replica.range_id == 1 for replica in self._node.store.leaders()):
+            if self._node.store.leads_first_range():
                 self._node.spawn(self._sweep_removed_nodes(), "removed nodes")
 
     async def _split_buckets(self) -> None:

@@ -124,7 +124,7 @@ class Overview:
             connections=int(metrics.get("txndb_sql_connections", 0)),
             memory_bytes=int(metrics.get("process_resident_memory_bytes", 0)),
             free_bytes=node.store.capacity.free_bytes,
-            led_bytes=sum(one.state.size_bytes for one in node.store.leaders() if one.state is not None),
+            led_bytes=node.placement.store_pool.tally.update(node.store).led_bytes,
             clock_error_us=node.clock.own_error_us(),
             clock_source=node.env.time.error_source().value,
             commit_wait_share=self._history.commit_wait_share(metrics),

@@ -54,6 +54,10 @@ timeout has passed since the message was sent. The lease is counted from the lat
 clocks that run up to `lease_drift_percent` fast. The caller must compare `lease_until_us` with a fresh clock reading
 (L2).
 
+A quiescent group sends no messages, and runs no timers. Heartbeats between its nodes stand in for its own, so that its
+leader can still renew its lease (`support`, Z2). A follower may also be quiescent without a leader, while it waits for
+its turn to campaign (Z1).
+
 The core maintains these invariants. `validate` asserts the ones that can be checked on a single replica.
 
 1. A Ready's messages depend only on state that this or an earlier Ready persists, and are sent once that state is
@@ -74,10 +78,10 @@ The core maintains these invariants. `validate` asserts the ones that can be che
    after committing an entry of its own term (G2). The new configuration either differs by at most one voter
    (dissertation §4.1) or is a joint configuration (§4.3). A joint configuration promotes only learners that have
    caught up (G4), and any leader that finds one completes the change (G3).
-9. A leader has no lease until its term's no-op entry commits, or while it is quiesced (L3). After sending TimeoutNow
-   it has none for the rest of the term, even if the transfer fails (L4).
-10. An acknowledgement extends the lease only if the send time that it echoes lies between the lease floor and now.
-    The floor is the time when the leader was elected or last unquiesced.
+9. A leader has no lease until its term's no-op entry commits (L3). After sending TimeoutNow it has none for the rest of
+   the term, even if the transfer fails (L4).
+10. An acknowledgement extends the lease only if the send time that it echoes lies between the leader's election and
+    now. A follower is covered by node heartbeats only while it is quiescent and has a leader (Z2).
 11. A replica that has discarded its state (`uninitialized`) keeps its log, and votes according to it. It accepts no
     entries, applies none and does not campaign until a snapshot has restored it (G8).
 
@@ -97,6 +101,7 @@ from txndb.errors import CorruptionError, InternalError
 from txndb.primitives.ids import ReplicaId
 from txndb.raft import quorum
 from txndb.raft.progress import Progress, State
+from txndb.raft.support import Cover, NodeSupport
 from txndb.raft.types import (
     KIND_CONFIG,
     KIND_NORMAL,
@@ -160,6 +165,7 @@ class Raft:
         *,
         newborn: bool = False,
         uninitialized: bool = False,
+        support: NodeSupport | None = None,
     ) -> None:
         """Start a replica as a follower, from its persisted state. A sole voter becomes leader at once.
 
@@ -187,6 +193,14 @@ class Raft:
         self.role = Role.FOLLOWER
         self.leader = NO_REPLICA
         self._quiesced = False
+        self.quiesced_us = now_us
+        """When this replica last quiesced its group as leader."""
+        self._quiescence = 0
+        """The number of a leader's present quiescence, or 0 if node heartbeats do not cover it."""
+        self._support = support or NodeSupport()
+        self._cover = Cover(self._support, options.group)
+        self.failed_elections = 0
+        """How many elections this replica has begun since it last had a leader."""
         self._malformed_count = 0
         # Timers are stored as the times at which they expire.
         self._election_timeout_us = 0
@@ -195,7 +209,7 @@ class Raft:
         # A restarted replica may have acknowledged a leader and must honor its lease (L3), unless its term is 0.
         silent = newborn or hard_state.term == 0
         self._sticky_until_us = now_us if silent else now_us + options.election_min_us
-        self._heard_us = now_us
+        self.heard_us = now_us
         """The time of the last message from a leader."""
         self._votes: dict[ReplicaId, bool] = {}
         self._init_leadership()
@@ -303,6 +317,8 @@ class Raft:
         """The newest append acknowledgement to send, as (leader, index, sent_us). It subsumes earlier ones."""
         self._heartbeat_ack: tuple[ReplicaId, int] | None = None
         """The newest heartbeat to answer: (leader, sent_us)."""
+        self._covered_ack = (0, 0)
+        """The quiescence and the epoch to name in that answer."""
         self._soft = (self.term, self.role, self.leader)
         self._ready_number = 0
         self._outstanding = False
@@ -432,11 +448,12 @@ class Raft:
             if self._has_active_quorum(self.options.election_min_us // 2):
                 return []
             return [peer.replica for peer in self._peers if peer.active_us <= since_us]
-        return [self.leader] if self.leader != NO_REPLICA and self._heard_us <= since_us else []
+        return [self.leader] if self.leader != NO_REPLICA and self.heard_us <= since_us else []
 
     def leaderless_us(self, now_us: int) -> int:
-        """Return how long this replica has not heard from a leader, or 0 if it is quiesced."""
-        return 0 if self._quiesced or self.role is Role.LEADER else now_us - self._heard_us
+        """Return how long this replica has not heard from a leader, or 0 if it is quiesced and has not missed one."""
+        is_content = self.role is Role.LEADER or (self._quiesced and not self.failed_elections)
+        return 0 if is_content else now_us - self.heard_us
 
     def excuse(self, replica: ReplicaId, now_us: int, reachable_us: int, patience_us: int = 0) -> None:
         """Postpone the election or step-down that `replica`'s silence would cause, if its node is busy rather than
@@ -456,7 +473,7 @@ class Raft:
                 peer.active_us = now_us
         elif replica == self.leader:
             spread_us = self._election_timeout_us - options.election_min_us  # stagger the followers
-            if now_us - self._heard_us < min(reachable_us, patience_us + spread_us):
+            if now_us - self.heard_us < min(reachable_us, patience_us + spread_us):
                 self._election_us = max(self._election_us, now_us + options.heartbeat_us)
 
     def _advance_now(self, now_us: int) -> None:
@@ -474,6 +491,7 @@ class Raft:
 
     def _campaign(self) -> None:
         """Start a pre-vote."""
+        self._end_quiescence()
         self._reset_election_timer()
         self._defers_apply = False
         if not self._may_campaign():
@@ -481,7 +499,7 @@ class Raft:
         if self.config.electorate == (self.id,):
             self._elect(forced=False)
             return
-        self._quiesced = False
+        self.failed_elections += 1
         self.role = Role.PRE_CANDIDATE
         self.leader = NO_REPLICA
         self._votes = {self.id: True}
@@ -504,7 +522,8 @@ class Raft:
         """Begin a term and ask for votes in it."""
         if self.role is Role.LEADER:
             self._resign()
-        self._quiesced = self._defers_apply = False
+        self._end_quiescence()
+        self._defers_apply = False
         self.term += 1
         self.vote = self.id
         self._ack = None
@@ -564,12 +583,22 @@ class Raft:
         options = self.options
         spread = options.election_max_us - options.election_min_us
         self._election_timeout_us = options.election_min_us + (self._randrange(spread) if spread > 0 else 0)
-        self._election_us = self._now_us + self._election_timeout_us
+        # The election that is under way has not failed yet.
+        failures = self.failed_elections - (self.role is Role.CANDIDATE)
+        doublings = max(0, min(failures, options.doublings_max))
+        self._election_us = self._now_us + (self._election_timeout_us << doublings)
+
+    def retry_election(self, now_us: int) -> None:
+        """Take back the doublings of the election timeout, because a voter has become reachable."""
+        self._advance_now(now_us)
+        if self.failed_elections > 1:
+            self.failed_elections = 1
+            self._election_us = min(self._election_us, self._now_us + self._election_timeout_us)
 
     # -- elections: the voter ----------------------------------------------------------------------------------------
 
     def _on_pre_vote(self, message: PreVote) -> None:
-        if self._quiesced:
+        if self._quiesced and (self.leader != NO_REPLICA or self._is_leader_sticky()):
             # While quiesced, silence says nothing about the leader. Wake up, listen for it, and answer the retry.
             self._wake()
             return
@@ -604,7 +633,15 @@ class Raft:
         """
         if self.role is Role.LEADER:
             return self._has_active_quorum(self.options.election_min_us)
+        self._hear_node_heartbeats()
         return self._now_us < self._sticky_until_us
+
+    def _hear_node_heartbeats(self) -> None:
+        """Count the last node heartbeat that has covered this follower as a message from its leader (Z2)."""
+        heard_us = self._cover.heard_us
+        if heard_us > self.heard_us:
+            self.heard_us = heard_us
+            self._sticky_until_us = max(self._sticky_until_us, heard_us + self.options.election_min_us)
 
     def _is_up_to_date(self, message: PreVote | Vote) -> bool:
         """Whether the candidate's log ends in a later term, or in the same and is not shorter (Raft paper §5.4.1)."""
@@ -616,7 +653,7 @@ class Raft:
         now_us = self._now_us
         self.role = Role.LEADER
         self.leader = self.id
-        self._quiesced = False
+        self.failed_elections = 0
         self._progress = {}
         self._adapt_peers()
         self._term_start = self.last_index + 1
@@ -628,6 +665,9 @@ class Raft:
 
     def _become_follower(self, term: int, leader: ReplicaId) -> None:
         """Follow `leader` (0 if unknown) in `term`, which is never below the current term."""
+        self._end_quiescence()
+        if leader != NO_REPLICA:
+            self.failed_elections = 0
         if term > self.term:
             self.term = term
             self.vote = NO_REPLICA
@@ -637,7 +677,6 @@ class Raft:
             self._resign()
         self.role = Role.FOLLOWER
         self.leader = leader
-        self._quiesced = False
         self._reset_election_timer()
 
     def _resign(self) -> None:
@@ -777,8 +816,9 @@ class Raft:
 
     def _emit_heartbeat(self, peer: Progress, quiesce: bool = False) -> None:
         peer.told_commit = min(peer.match, self.commit)
+        quiescence = self._quiescence if quiesce else 0
         self._messages.append(
-            Heartbeat(peer.replica, self.id, self.term, peer.told_commit, self._now_us, 0, quiesce)
+            Heartbeat(peer.replica, self.id, self.term, peer.told_commit, self._now_us, quiescence, quiesce)
         )
 
     # -- the leader: replies and the commit index  -------------------------------------------------------------------
@@ -832,6 +872,9 @@ class Raft:
         if peer is None:
             return
         self._note_ack(peer, message.sent_us)
+        if message.quiescence and message.quiescence == self._quiescence:
+            peer.quiescence = message.quiescence
+            peer.epoch = message.epoch
         if message.uninitialized:
             self.unquiesce(self._now_us)
             if peer.state is not State.SNAPSHOT:
@@ -886,7 +929,7 @@ class Raft:
     @property
     def lease_until_us(self) -> int:
         """The time, on this leader's clock, until which it may serve reads without a quorum round. 0 means no lease."""
-        if self.role is not Role.LEADER or self.commit < self._term_start or self._quiesced:
+        if self.role is not Role.LEADER or self.commit < self._term_start:
             return 0
         if self._lease_lost:
             return 0  # the transfer's target may become leader at any moment (L4)
@@ -915,6 +958,34 @@ class Raft:
             self._lease_us = None
             if not 0 < peer.round_trip_us <= now_us - sent_us:
                 peer.round_trip_us = now_us - sent_us
+
+    def renew_lease(self, now_us: int) -> bool:
+        """Extend a quiescent leader's lease by the replies to node heartbeats, and ask for further heartbeats (Z2).
+
+        Return whether a quorum is covered, as far as is known. If not, only waking the group can give it a lease.
+        """
+        self._advance_now(now_us)
+        self._count_node_replies()
+        group = self.options.group
+        covered = {self.id}
+        for peer in self._covered_peers():
+            support = self._support.support_of(peer.replica)
+            if support.want(self._now_us) and support.may_cover(group, peer.quiescence, peer.epoch):
+                covered.add(peer.replica)
+        return quorum.holds(self.config, covered.__contains__)
+
+    def _covered_peers(self) -> list[Progress]:
+        return [peer for peer in self._peers if self._quiescence and peer.quiescence == self._quiescence]
+
+    def _count_node_replies(self) -> None:
+        """Count the last reply of each covered peer's node as that peer's acknowledgement."""
+        for peer in self._covered_peers():
+            support = self._support.support_of(peer.replica)
+            if support.acked_us > peer.acked_us and support.covers(
+                self.options.group, peer.quiescence, peer.epoch
+            ):
+                peer.acked_us = support.acked_us
+                self._lease_us = None
 
     def is_quorum_within(self, round_trip_us: int) -> bool:
         """Return whether a majority of voters has a best round-trip time within `round_trip_us`. Peers that have not
@@ -1011,8 +1082,9 @@ class Raft:
                 return False
             self._become_follower(self.term, leader)
         now_us = self._now_us
-        self._quiesced = False
-        self._heard_us = now_us
+        if self._quiesced:
+            self._end_quiescence()
+        self.heard_us = now_us
         self._sticky_until_us = now_us + self.options.election_min_us
         self._election_us = now_us + self._election_timeout_us
         return True
@@ -1105,8 +1177,14 @@ class Raft:
                 self.commit = message.commit
                 if len(self._configs) > 1:
                     self._prune_configs()
-        if message.quiesce and self.last_index == self.commit == message.commit and not self.uninitialized:
+        if (
+            message.quiesce
+            and 0 < self.last_index == self.commit == message.commit
+            and not self.uninitialized
+        ):
             self._quiesced = True
+            if message.quiescence and (epoch := self._cover.begin(message.sender, message.quiescence)):
+                self._covered_ack = (message.quiescence, epoch)
         ack = self._heartbeat_ack
         self._heartbeat_ack = (
             message.sender,
@@ -1121,8 +1199,9 @@ class Raft:
         if self._heartbeat_ack is not None:
             leader, sent_us = self._heartbeat_ack
             self._heartbeat_ack = None
+            quiescence, epoch = self._covered_ack
             self._messages.append(
-                HeartbeatResponse(leader, self.id, self.term, sent_us, 0, self.uninitialized)
+                HeartbeatResponse(leader, self.id, self.term, sent_us, quiescence, self.uninitialized, epoch)
             )
 
     # -- snapshots ---------------------------------------------------------------------------------------------------
@@ -1246,33 +1325,59 @@ class Raft:
         present = (peer for peer in self._peers if peer.replica not in absent)
         if any(peer.match != last or peer.state is not State.REPLICATE for peer in present):
             return False
+        self._quiescence = self._support.number_quiescence()
         self._emit_heartbeats(quiesce=True)
         self._quiesced = True
+        self.quiesced_us = self._now_us
         return True
 
+    def awaits_peers(self, absent: Container[ReplicaId]) -> bool:
+        """Return whether a present peer of this leader has yet to catch up, or to acknowledge the quiescence."""
+        present = (peer for peer in self._peers if peer.replica not in absent)
+        if self._quiesced:
+            return any(peer.acked_us < self.quiesced_us for peer in present)
+        return not all(self.may_succeed(peer.replica) for peer in present)
+
+    def rest(self) -> None:
+        """On any replica but a leader, forget the leader and stop the timers until `unquiesce` or a leader's message.
+
+        Meanwhile it answers pre-votes and votes, once its promise to the leader has ended (Z1).
+        """
+        if self.role is not Role.LEADER:
+            self._become_follower(self.term, NO_REPLICA)
+            self._quiesced = True
+
     def unquiesce(self, now_us: int) -> None:
-        """Unquiesce. A leader resumes heartbeats; a follower, whose leader is presumed dead, starts its election
-        timer."""
+        """Unquiesce. A leader resumes heartbeats, and a follower starts its election timer."""
         self._advance_now(now_us)
         if self._quiesced:
             self._wake()
 
     def _wake(self) -> None:
-        """End quiescence. A follower restarts its election timer.
+        """End quiescence. A leader keeps its lease, and sends heartbeats at once.
 
-        A leader sends heartbeats at once, and has no lease until a quorum has acknowledged a new message (L3).
+        A follower listens for its leader for an election timeout. One without a leader campaigns as soon as its promise
+        not to vote has ended, because a campaign is a vote for itself.
         """
-        self._quiesced = False
+        self._count_node_replies()
+        self._end_quiescence()
         if self.role is Role.LEADER:
-            self._lease_floor_us = self._now_us
             for peer in self._peers:
-                peer.acked_us = -1
                 peer.active_us = peer.heard_us = self._now_us
-            self._lease_us = None
             self._heartbeat_due = True
             self._heartbeat_us = self._now_us + self.options.heartbeat_us
+        elif self.leader == NO_REPLICA:
+            self._election_us = max(self._now_us, self._sticky_until_us)
         else:
             self._reset_election_timer()
+
+    def _end_quiescence(self) -> None:
+        """Let a follower stop being covered, and a leader count no newer replies (Z2)."""
+        self._quiesced = False
+        self._quiescence = 0
+        self._covered_ack = (0, 0)
+        self._hear_node_heartbeats()
+        self._cover.end()
 
     # -- configurations ----------------------------------------------------------------------------------------------
 
@@ -1680,6 +1785,10 @@ class Raft:
         assert self._uncommitted_bytes >= 0
 
     def _validate_lease(self) -> None:
+        if self._cover.is_covered:
+            assert self._quiesced and self.role is Role.FOLLOWER and self.leader != NO_REPLICA, (
+                "a replica is covered although it is not a quiescent follower"
+            )
         if self.role is not Role.LEADER:
             assert self.lease_until_us == 0, "a non-leader has a lease"
         elif self._lease_lost:

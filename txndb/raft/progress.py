@@ -36,6 +36,7 @@ class Progress:
     __slots__ = (
         "acked_us",
         "active_us",
+        "epoch",
         "heard_us",
         "inflight",
         "inflight_bytes",
@@ -43,6 +44,7 @@ class Progress:
         "match",
         "next",
         "probe_sent",
+        "quiescence",
         "replica",
         "round_trip_us",
         "state",
@@ -65,6 +67,9 @@ class Progress:
         """The commit index in the latest heartbeat, which made the peer apply its entries up to there."""
         self.acked_us = -1
         """The latest send time that the peer has acknowledged. The lease is based on it."""
+        self.quiescence = 0
+        self.epoch = 0
+        """The last quiescence that the peer has acknowledged as covered, and its support epoch then (Z2)."""
         self.active_us = now_us
         """When the peer last sent a message, or was found to be merely busy (`Raft.excuse`). Check-quorum is based on
         it.

@@ -174,22 +174,27 @@ class AppendResponse(Message, frozen=True, tag=6, gc=False):
 
 
 class Heartbeat(Message, frozen=True, tag=7, gc=False):
-    """A heartbeat. `commit` is at most the receiver's match index. `context` is an unused wire field, always 0."""
+    """A heartbeat. `commit` is at most the receiver's match index."""
 
     commit: Natural
     sent_us: int
-    context: Natural
+    quiescence: Natural
+    """The number of the quiescence that it begins, if node heartbeats shall cover it (Z2). It is 0 before version 22.
+    """
     quiesce: bool = False
     """Whether the group quiesces. A receiver that holds and has committed every entry stops its election timer."""
 
 
 class HeartbeatResponse(Message, frozen=True, tag=8, gc=False):
-    """The reply to `Heartbeat`, which echoes its `sent_us`. `context` is unused."""
+    """The reply to `Heartbeat`, which echoes its `sent_us`."""
 
     sent_us: int
-    context: Natural
+    quiescence: Natural
+    """The heartbeat's number if the sender is now covered, and otherwise 0."""
     uninitialized: bool = False
     """Whether the sender has no state and needs a snapshot, whatever its log holds. Since cluster version 3."""
+    epoch: Natural = 0
+    """The support epoch in which the sender is covered. Since cluster version 22."""
 
 
 class SnapshotMessage(Message, frozen=True, tag=9, gc=False):
@@ -328,6 +333,10 @@ class Options(msgspec.Struct, frozen=True):
     uncommitted_bytes_max: int = limits.UNCOMMITTED_BYTES_MAX
     deferred_bytes_max: int = 0
     """A follower collects this much before it applies entries without a heartbeat. With 0, it applies them at once."""
+    group: int = 0
+    """The id that tells this group from the others on its nodes."""
+    doublings_max: int = 0
+    """How often the election timeout may double after failed elections (Z1)."""
 
 
 class PeerStatus(msgspec.Struct, frozen=True, gc=False):

@@ -1,11 +1,13 @@
-"""Requests that are sent only in clusters of old versions. Nodes must serve them during a rolling upgrade."""
+"""The requests and the quiescence of clusters of old versions. Nodes must support them during a rolling upgrade."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Final
 
-from txndb.primitives.ids import Timestamp
+from txndb.primitives.ids import Timestamp, make_timestamp
+from txndb.raft.core import Raft
+from txndb.raft.support import NEAR_US
 from txndb.raft.types import Config
 from txndb.ranges import api
 from txndb.ranges.command import IngestCommand
@@ -15,6 +17,9 @@ from txndb.ranges.locks import EntryState, LockTable
 
 FREE_ONLY: Final = 3
 """The lock mode by which gateways of cluster version 3 ask for EXCLUSIVE with the wait policy SKIP_LOCKED."""
+QUIESCE_US: Final = 2_000_000
+"""Below cluster version 22, a range may quiesce after this long without a request or an entry."""
+DISTANT_AWAKE_US: Final = 30_000_000
 
 
 def lock_mode(request: api.Get) -> int:
@@ -63,3 +68,11 @@ def add_voter(
     added = make_replica_id(request.node, descriptor.next_sequence)
     reconfigure(Config(tuple(sorted((*descriptor.replicas, added)))))
     return api.Ok()
+
+
+def may_quiesce_without_lease(raft: Raft, written_ts: Timestamp, earliest: Timestamp) -> bool:
+    """Return whether an idle range may quiesce below cluster version 22, where its next request must wake it.
+
+    That costs a round trip to a quorum, so a range whose quorum is distant stays awake for longer after a write.
+    """
+    return written_ts <= earliest - make_timestamp(DISTANT_AWAKE_US) or raft.is_quorum_within(NEAR_US)

@@ -117,6 +117,14 @@ class RaftReady(NamedTuple):
     """The Raft machine has something to persist, send or apply."""
 
 
+class NeedsLeader(NamedTuple):
+    """A request has reached this quiescent follower, and the range may have no leader (Z1)."""
+
+
+class AwaitsSupport(NamedTuple):
+    """A request waits until the reply to a node heartbeat gives this quiescent leader its lease (Z2)."""
+
+
 class StartedServing(NamedTuple):
     """The replica has become a serving leaseholder."""
 
@@ -168,6 +176,8 @@ Output = (
     | FetchLocks
     | WakeIn
     | RaftReady
+    | NeedsLeader
+    | AwaitsSupport
     | StartedServing
     | DescriptorChanged
     | SplitApplied

@@ -20,10 +20,11 @@ from typing import TypeVar, TypeVarTuple
 from txndb.clock import Clock
 from txndb.encoding.keys import CATALOG, CATALOG_VERSION, CLUSTER, DEFINITIONS, META, SEQUENCES, STATISTICS
 from txndb.errors import DiskFullError, InternalError
-from txndb.primitives.ids import AttemptId, NodeId, RangeId, ReplicaId, make_timestamp
+from txndb.primitives.ids import AttemptId, NodeId, RangeId, ReplicaId
 from txndb.raft import quorum
 from txndb.raft.core import Raft
-from txndb.raft.types import AnyMessage, Config, Entry, Role, SoftState, TimeoutNow
+from txndb.raft.support import NodeSupport
+from txndb.raft.types import NEVER_US, AnyMessage, Config, Entry, PreVote, Role, SoftState, TimeoutNow
 from txndb.ranges import api, compat, keys
 from txndb.ranges.command import (
     Command,
@@ -38,11 +39,13 @@ from txndb.ranges.handover import HANDOVER_LOCKS_MAX, decode_handover
 from txndb.ranges.leaseholder import Handle, Handover, Leaseholder, Matcher
 from txndb.ranges.leaseholder.parts import Parts
 from txndb.ranges.outputs import (
+    AwaitsSupport,
     Collected,
     ComputeChecksum,
     DescriptorChanged,
     FetchLocks,
     MergeApplied,
+    NeedsLeader,
     NeedsSnapshot,
     Outbox,
     RaftReady,
@@ -51,6 +54,7 @@ from txndb.ranges.outputs import (
 )
 from txndb.ranges.pacing import SLOW_ENTRIES_MAX, ResolvePacer
 from txndb.ranges.pages import PageLru
+from txndb.ranges.peers import PeerEvents
 from txndb.ranges.processor_time import ProcessorTime
 from txndb.ranges.reading import ReplicaReader
 from txndb.ranges.stale import read_closed
@@ -69,13 +73,11 @@ from txndb.storage import mvcc
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 
-QUIESCE_TICKS = 40
-"""A range may quiesce after this many ticks of its store without a request or an entry."""
-NEAR_US = 10_000
-DISTANT_AWAKE_US = 30_000_000
-"""How long a range stays awake after a write if a round trip to a quorum takes longer than `NEAR_US`.
-
-Waking a quiescent range costs such a round trip.
+QUIESCE_US = 200_000
+"""A range that keeps its lease may quiesce when its log has not grown for this long (Z2)."""
+MISDIRECTED_US_MIN = 100_000
+MISDIRECTED_US_MAX = 2_000_000
+"""A quiescent follower doubts its leader if it gets a request again within these times after it has named that leader.
 """
 _NOT_OF_CLIENTS = frozenset((api.TransferLease, api.AddReplica, api.ReadChanges))
 _SERVED_WHILE_WITHHELD = (api.Describe, api.FindInDoubt, api.Resolve, api.Forget, api.ForgetMany)
@@ -144,11 +146,15 @@ class NodeResources:
         "may_have_lost_commits",
         "pacer",
         "pages",
+        "peers",
         "staging_room",
+        "support",
         "unfit",
     )
 
-    def __init__(self, page_cache_bytes: int = PAGE_CACHE_BYTES_MIN) -> None:
+    def __init__(self, page_cache_bytes: int = PAGE_CACHE_BYTES_MIN, incarnation: int = 0) -> None:
+        self.support = NodeSupport(incarnation, node_of)
+        self.peers = PeerEvents()
         self.for_proposals = True
         """Whether the disk has room for proposals."""
         self.for_catalog = False
@@ -215,8 +221,12 @@ class Replica:
         self.handover: Handover | None = None
         self.former_leader = NodeId(0)
         """The last other node that was known to lead the range."""
-        self.idle_ticks = 0
-        """The number of ticks since the last request."""
+        self._was_asked = False
+        """Whether a request has arrived since the last tick."""
+        self._seen_index = 0
+        self._idle_since_us = 0
+        """The leader's last index at the last tick, and since when the range has been idle."""
+        self._misdirected_us = -NEVER_US
         self.out: Outbox = []
         """The actions for the store to carry out, in order. It takes them after each call to the replica."""
         self.proposed_bytes = 0
@@ -241,6 +251,10 @@ class Replica:
     def leader(self) -> ReplicaId:
         """The replica that leads the range as far as is known here, or 0."""
         return self.raft.leader
+
+    @property
+    def is_serving(self) -> bool:
+        return self.leaseholder is not None and self.leaseholder.serving
 
     # -- the `Leadership` protocol -------------- ----------------------------------------------------------
 
@@ -355,14 +369,25 @@ class Replica:
         """Check the lease by a fresh clock reading (L2). It is invalid while the clock is not trusted (T1)."""
         now_us = self._clock.source.monotonic_us()
         raft = self.raft
-        if raft.lease_until_us <= now_us:
-            self._wake(now_us)
-            if len(raft.config.voters) != 1:
-                return False
-            raft.tick(now_us)  # the only voter renews its lease by itself
-            if raft.lease_until_us <= now_us:
-                return False
+        if raft.lease_until_us <= now_us and not self._renew_lease(now_us):
+            return False
         return self._clock.within_bound()
+
+    def _renew_lease(self, now_us: int) -> bool:
+        """Return whether the lease can be renewed at once. Otherwise send the messages that may renew it."""
+        raft = self.raft
+        if not raft.quiesced:
+            if len(raft.config.voters) == 1:
+                raft.tick(now_us)  # the only voter renews its lease by itself
+            return raft.lease_until_us > now_us
+        is_covered = raft.renew_lease(now_us)
+        if raft.lease_until_us > now_us:
+            return True
+        if is_covered:
+            self.out.append(AwaitsSupport())
+        else:
+            self._wake(now_us)
+        return False
 
     def clock_trusted(self) -> bool:
         return self._clock.within_bound()
@@ -374,14 +399,15 @@ class Replica:
 
     def handle(self, request: api.Request, handle: Handle) -> api.Response | None:
         """Return the response to a request, or None if a `SendResponse` output will carry it later."""
-        self.idle_ticks = 0
+        self._was_asked = True
         if self.is_withheld and not self._serves_while_withheld(request):
             return api.NotLeaseholder(self.range_id, ReplicaId(0))
         leaseholder = self.leaseholder
         if leaseholder is None:
             if (answer := self.read_closed(request)) is not None:
                 return answer
-            self.wake()  # the sender did not find the leader, which may be gone
+            if self.raft.quiesced:
+                self._on_misdirected()
             descriptor = self.state.descriptor if self.state is not None else None
             return api.NotLeaseholder(self.range_id, self.leader_hint(), descriptor=descriptor)
         if isinstance(request, api.TransferLease):
@@ -411,7 +437,7 @@ class Replica:
             return None
         answer = self.lease_time.measure(serve, parts, keys, *arguments)
         if answer is not None:
-            self.idle_ticks = 0
+            self._was_asked = True
             meter = leaseholder.meter
             meter.requests += 1
             if gateway is not None:
@@ -441,7 +467,9 @@ class Replica:
 
     def step(self, message: AnyMessage) -> None:
         """Pass a message from another replica to Raft. If it transfers the lease, keep the locks that come with it."""
-        if isinstance(message, TimeoutNow) and message.payload and message.term >= self.raft.term:
+        if type(message) is PreVote:
+            self._forget_lost_leader()
+        elif type(message) is TimeoutNow and message.payload and message.term >= self.raft.term:
             self._receive_handover(message)
         work = self.replica_time if self.leaseholder is None else self.replication_time
         work.measure(self.raft.step, message, self._clock.source.monotonic_us())
@@ -472,34 +500,123 @@ class Replica:
             if handover is not None and handover.is_arriving:
                 self.out.append(FetchLocks(node_of(message.sender), handover))
 
+    # -- quiescence ----------------------------------------------------------------------------------------
+
     def wake(self) -> None:
-        """Unquiesce the group, because a request needs its leader or the leader's node is thought dead (L3)."""
+        """Unquiesce the replica now. Events that may concern many ranges must use the store's wake queue (Z1)."""
         self._wake(self._clock.source.monotonic_us())
 
     def _wake(self, now_us: int) -> None:
         if self.raft.quiesced:
-            self.idle_ticks = 0
             self.raft.unquiesce(now_us)
             self.out.append(RAFT_READY)
 
-    def _maybe_quiesce(self) -> None:
-        """Quiesce an idle range that is fully replicated: it stops its heartbeats, and then has no lease (L3)."""
+    def rest(self) -> None:
+        """Stop looking for a leader until the wake queue gives this replica its turn."""
+        self.raft.rest()
+        self.out.append(RAFT_READY)
+
+    def _has_lost_leader(self) -> bool:
+        """Return whether this follower knows no leader, or the process of its leader seems to be gone."""
+        leader = self.raft.leader
+        return not leader or self._room.peers.has_ended(node_of(leader), self.raft.heard_us)
+
+    def _doubts_leader(self) -> bool:
+        return self._has_lost_leader() or self._room.peers.is_silent(node_of(self.raft.leader))
+
+    def _forget_lost_leader(self) -> None:
+        """Let a quiescent follower campaign and vote without listening for a leader that is gone."""
+        raft = self.raft
+        if raft.quiesced and raft.role is Role.FOLLOWER and raft.leader and self._has_lost_leader():
+            self.rest()
+
+    def _on_misdirected(self) -> None:
+        """Ask for a turn if a request suggests that this quiescent follower has no leader.
+
+        A single request only shows that its sender had no route yet.
+        """
+        now_us = self._clock.source.monotonic_us()
+        since_us = now_us - self._misdirected_us
+        if since_us > MISDIRECTED_US_MAX:
+            self._misdirected_us = now_us
+        if self._doubts_leader() or MISDIRECTED_US_MIN <= since_us <= MISDIRECTED_US_MAX:
+            self._forget_lost_leader()
+            self.out.append(NeedsLeader())
+
+    def needs_turn(self) -> bool:
+        """Return whether this replica is quiescent, and has no reliable leader or has a follower that has returned."""
+        raft = self.raft
+        if not raft.quiesced:
+            return False
+        if raft.role is not Role.LEADER:
+            return self._doubts_leader()
+        returned_us = self._room.peers.returned_us
+        return any(returned_us.get(node_of(member), -1) >= raft.quiesced_us for member in raft.config.members)
+
+    def begin_turn(self, now_us: int) -> None:
+        """Wake a quiescent replica. A follower may campaign, and a leader quiesces anew if no follower lags."""
+        self._forget_lost_leader()
+        self._wake(now_us)
+        if self.raft.role is Role.LEADER:
+            self._quiesce()
+        else:
+            self.tick(now_us)
+
+    def end_turn(self, now_us: int) -> None:
+        """Quiesce a leader at once if it has only woken for its turn."""
+        if not self.raft.quiesced and self.leaseholder is not None and not self.leaseholder.meter.requests:
+            self._maybe_quiesce(now_us)
+
+    def has_had_leader_since(self, began_us: int) -> bool:
+        return self.leaseholder is not None or self.raft.heard_us > began_us
+
+    def awaits_peers(self) -> bool:
+        """Return whether this replica leads, and a follower has yet to catch up or to acknowledge the quiescence."""
+        return self.raft.role is Role.LEADER and self.raft.awaits_peers(self._absent_members())
+
+    def _absent_members(self) -> list[ReplicaId]:
+        room = self._room
+        away = room.absent | room.hanging | room.peers.disconnected
+        return [member for member in self.raft.config.members if node_of(member) in away]
+
+    def _keeps_lease_asleep(self) -> bool:
+        return self._room.support.is_enabled or len(self.raft.config.voters) == 1
+
+    def _maybe_quiesce(self, now_us: int) -> None:
+        """Quiesce a range that needs no heartbeats. One without a lease stays awake, to regain it or to step down."""
         leaseholder = self.leaseholder
-        if leaseholder is not None and len(self.raft.config.voters) > 1 and leaseholder.is_at_rest():
-            is_recent = leaseholder.state.max_applied_ts > self._clock.earliest() - make_timestamp(
-                DISTANT_AWAKE_US
+        if leaseholder is None:
+            return
+        if self._keeps_lease_asleep():
+            has_lease = self.raft.lease_until_us > now_us or len(self.raft.config.voters) == 1
+            may_quiesce = has_lease and leaseholder.needs_no_heartbeats()
+        else:
+            may_quiesce = leaseholder.is_at_rest() and compat.may_quiesce_without_lease(
+                self.raft, leaseholder.state.max_applied_ts, self._clock.earliest()
             )
-            if is_recent and not self.raft.is_quorum_within(NEAR_US):
-                return
-            away = self._room.absent | self._room.hanging
-            if self.raft.quiesce([member for member in self.raft.config.members if node_of(member) in away]):
-                self.out.append(RAFT_READY)
+        if may_quiesce:
+            self._quiesce()
+
+    def _quiesce(self) -> None:
+        if self.raft.quiesce(self._absent_members()):
+            self._seen_index = 0  # The idle time begins anew when the range wakes.
+            self.out.append(RAFT_READY)
+
+    def _quiesce_if_idle(self, now_us: int) -> None:
+        keeps_lease = self._keeps_lease_asleep()
+        if self._seen_index != self.raft.last_index or (self._was_asked and not keeps_lease):
+            self._seen_index = self.raft.last_index
+            self._idle_since_us = now_us
+        elif now_us - self._idle_since_us >= (QUIESCE_US if keeps_lease else compat.QUIESCE_US):
+            self._maybe_quiesce(now_us)
+        self._was_asked = False
+
+    # -- time ----------------------------------------------------------------------------------------------
 
     def tick(self, now_us: int) -> None:
         """Advance Raft's timers to the monotonic time `now_us`, and quiesce the range if it is idle."""
-        self.idle_ticks += 1
-        if self.idle_ticks >= QUIESCE_TICKS and not self.raft.quiesced:
-            self._maybe_quiesce()
+        if self.leaseholder is not None and not self.raft.quiesced:
+            self._quiesce_if_idle(now_us)
         if self.raft.deadline_us <= now_us and not self._lets_others_campaign(now_us):
             self.raft.tick(now_us)
             if self.leaseholder is not None:
@@ -638,7 +755,6 @@ class Replica:
 
     def reconfigure(self, config: Config) -> None:
         """Propose a new configuration. Raises `NotLeader` or `ProposalDropped` if that is not possible now."""
-        self.idle_ticks = 0
         try:
             self.raft.propose_config(config, self._clock.source.monotonic_us())
         finally:

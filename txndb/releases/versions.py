@@ -262,6 +262,8 @@ class Since:
     """A parallel commit's prepare record holds the locks on the existence keys of its writes (rule M8)."""
     WITHDRAWN_REQUESTS: Final = 22
     """A gateway can withdraw a lock request, and release whatever it may have got (rule K14)."""
+    NODE_HEARTBEATS: Final = 22
+    """Quiescent ranges keep their leases through heartbeats between nodes (rule Z2)."""
     CANONICAL_ARBITERS: Final = 22
     """A stored ON CONFLICT may spell its index differently, or select it by a parameter."""
     IMMUTABLE_BODIES: Final = 22

@@ -43,6 +43,8 @@ WORKING_MEMORY_BYTES: Final = 1024 * 1024 * 1024
 HEARTBEAT_US: Final = 100_000
 ELECTION_MIN_US: Final = 500_000
 ELECTION_MAX_US: Final = 1_000_000
+ELECTION_DOUBLINGS_MAX: Final = 2
+"""How often a replica's election timeout doubles after failed elections."""
 BUSY_US_MAX: Final = 2_000_000
 """A silent node whose machine still acknowledges packets counts as busy, not dead, for this long."""
 LEASE_DRIFT_PERCENT: Final = 10

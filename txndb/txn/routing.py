@@ -96,6 +96,8 @@ class RangeCache:
         """The end keys of `_routes`, ascending."""
         self._by_id: dict[RangeId, RangeDescriptor] = {}
         self.change_count = 0
+        self.range_id_max = 0
+        """The highest id of any range that has been cached, or that such a range has merged."""
         self.slow_nodes: set[NodeId] = set()
         """The nodes that should not be asked who leads a range, because each answer takes long (rule A3)."""
 
@@ -130,6 +132,7 @@ class RangeCache:
             self._by_id.pop(other.descriptor.range_id, None)
         self._by_id[descriptor.range_id] = descriptor
         self.change_count += 1
+        self.range_id_max = max(self.range_id_max, descriptor.range_id, descriptor.merged_id_max)
         is_leader_known = leader in descriptor.config.electorate
         first = bisect_right(self._ends, descriptor.start)
         replaced = slice(first, first + len(overlapping))

@@ -79,7 +79,7 @@ def test_ranges_quiesce_while_a_node_is_down_and_the_node_catches_up_on_restart(
 
 
 def test_quiesced_ranges_are_repaired_despite_infrequent_background_checks(monkeypatch):
-    monkeypatch.setattr("txndb.cluster.replicas.quiescence.RANGES_A_TURN", 1)
+    monkeypatch.setattr("txndb.cluster.replicas.store.active_ranges.BATCH_SIZE", 1)
     monkeypatch.setattr("txndb.cluster.housekeeping.background.BackgroundTasks._collect", lambda self: None)
     world = PlaceWorld(4, 6, rebalance=False)
     world.until(lambda: not any(node.store.flush_loop.awake for node in world.running()))
@@ -112,7 +112,7 @@ def test_G5_a_quiescent_replica_that_missed_its_removal_is_deleted():
     world.node(1).placement.replicate_queue.pinned[range_id] = (1, 2, 4)
     world.network.options = NetworkOptions(datagram=True)  # Frames are lost, and no connection breaks.
     world.isolate(3)
-    world.node(1).placement.replicate_queue.survey([world.node(1).store.slots[range_id].replica])
+    world.node(1).placement.replicate_queue.survey()
     world.wait(0.3)  # The outage is too short for node 3 to notice.
     world.rejoin(3)
     world.until(lambda: range_id not in world.node(3).store.slots, 10)

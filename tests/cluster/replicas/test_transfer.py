@@ -48,7 +48,7 @@ def _transfer(world: LeaseWorld) -> tuple[int, int]:
     assert replica.state is not None
     target = number % NODES + 1
     request = api.TransferLease(replica.state.descriptor.start, NodeId(target))
-    _in_process(world, number, lambda: replica.handle(request, None))
+    _in_process(world, number, lambda: world.node(number).store.handle(replica.range_id, request, None))
     world.wait(0.3)
     assert _leader(world)[0] == target
     return number, target

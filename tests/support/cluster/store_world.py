@@ -228,6 +228,9 @@ class StoreWorld:
         store.lifecycle.load()
         return store
 
+    def is_silent(self, peer: NodeId) -> bool:
+        return False
+
     def restart(self) -> None:
         """Simulate a kill and a restart: queued I/O calls are lost, and finished ones persist."""
         self.store.close()

@@ -44,6 +44,8 @@ class ChaosCluster(Cluster):
         self.acknowledged_index = 0
         """The highest index of a write that was acknowledged to a client."""
         self.leases_checked = 0
+        self.quiescent_leases_checked = 0
+        """How often a leader had a lease that only node heartbeats can have given it."""
         self.counter = 0
         self.due: list[tuple[int, int, Message]] = []
         self.clocks = {
@@ -112,7 +114,12 @@ class ChaosCluster(Cluster):
             term = raft.term
             if self.term_leaders.setdefault(term, member.id) != member.id:
                 raise Violation(f"term {term} has leaders {self.term_leaders[term]} and {member.id}")
+            if raft.quiesced:
+                raft.renew_lease(member.now_us)
             if raft.lease_until_us > member.now_us:
+                if term < max(self.term_leaders):
+                    raise Violation(f"member {member.id} has a lease in term {term}, after a later election")
+                self.quiescent_leases_checked += raft.quiesced and member.now_us > raft.quiesced_us + 500_000
                 self.leases_checked += 1
                 holders += 1
                 if holders > 1:
@@ -173,8 +180,7 @@ class ChaosCluster(Cluster):
         if member is None or member.raft is None or (message.sender, message.to) in self.cut:
             return
         was_leader = member.raft.role is Role.LEADER
-        member.raft.step(message, member.now_us)
-        member.raft.validate()
+        member.step(message)
         if member.raft.role is Role.LEADER and not was_leader:
             self.check_leader_completeness(member)
         self.check_leaders_and_leases()
@@ -307,11 +313,55 @@ class ChaosCluster(Cluster):
         return all(m.image.index == leader.image.index and m.image.data == leader.image.data for m in group)
 
 
+class QuiescentChaosCluster(ChaosCluster):
+    """A group that is mostly quiescent, and keeps its lease through node heartbeats (rule Z2)."""
+
+    has_node_heartbeats = True
+
+    def step_time(self) -> None:
+        for member in self.members.values():
+            if member.raft is not None and member.raft.role is Role.LEADER:
+                member.send_node_heartbeats(100_000)
+        super().step_time()
+
+    def next_event_us(self) -> int:
+        return max(super().next_event_us(), self.now_us + 10_000)
+
+    def run_random_action(self) -> None:
+        member = self.rng.choice(list(self.members.values()))
+        raft = member.raft
+        roll = self.rng.random()
+        if raft is None or roll < 0.05:
+            super().run_random_action()
+        elif roll < 0.1:
+            self.power_cycle(member)
+            member.up.rest()
+        elif roll < 0.2:
+            self.rebel(member)
+        elif roll < 0.23:
+            self.heal()
+        else:
+            for leader in self.leaders():
+                if roll > 0.97:
+                    leader.up.unquiesce(leader.now_us)
+                leader.up.quiesce([other for other in self.members if (leader.id, other) in self.cut])
+
+    def rebel(self, rival: Member) -> None:
+        """Let a member campaign without the leader's knowledge, while the other followers' nodes still answer it."""
+        for leader in self.leaders():
+            self.cut |= {(rival.id, leader.id), (leader.id, rival.id)}
+        for member in self.members.values():
+            if member.raft is not None and member.raft.quiesced:
+                member.raft.rest()
+        rival.up.unquiesce(rival.now_us)
+
+
 def run_chaos(
     seed: int,
     size: int = 0,
     events: int = 250,
     stress_elections: bool = False,
+    quiescent: bool = False,
 ) -> ChaosCluster:
     """Run a Raft group under random faults. Raise `Violation` or `AssertionError` if Raft behaves incorrectly.
 
@@ -319,7 +369,7 @@ def run_chaos(
     frequent, and each append carries one entry.
     """
     size = size or (1, 2, 3, 3, 3, 4, 5, 5)[seed % 8]
-    cluster = ChaosCluster(seed, size, stress_elections)
+    cluster = (QuiescentChaosCluster if quiescent else ChaosCluster)(seed, size, stress_elections)
     rate = cluster.rng.choice((0.05, 0.15, 0.4))
     for _ in range(events):
         cluster.step_time()

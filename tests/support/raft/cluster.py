@@ -24,6 +24,13 @@ from txndb.raft import (
     decode_message,
     encode_message,
 )
+from txndb.raft.support import NodeHeartbeat, NodeHeartbeatReply, NodeSupport
+
+
+class NodeMessage(Message, frozen=True, tag=99):
+    """Carries a heartbeat between two members' nodes, or its reply, on the network of Raft messages."""
+
+    item: NodeHeartbeat | NodeHeartbeatReply
 
 
 class MemoryLog:
@@ -121,6 +128,7 @@ class Member:
         self.raft: Raft | None = None
         self.outstanding: Ready | None = None
         self.held = False
+        self.incarnation = 0
         self.restart()
 
     @property
@@ -143,6 +151,9 @@ class Member:
         self.image = self.base.copy()
         self.outstanding = None
         self.held = False
+        self.incarnation += 1
+        self.support = NodeSupport(self.incarnation)
+        self.support.is_enabled = self.cluster.has_node_heartbeats
         self.raft = Raft(
             self.options,
             self.log,
@@ -151,8 +162,27 @@ class Member:
             self.image.index,
             self.now_us,
             self.randrange,
+            support=self.support,
         )
         self.raft.validate()
+
+    def step(self, message: Message) -> None:
+        """Pass a message to the replica, or to its node."""
+        if not isinstance(message, NodeMessage):
+            self.up.step(message, self.now_us)
+        elif isinstance(message.item, NodeHeartbeatReply):
+            self.support.on_reply(message.sender, message.item, self.now_us)
+        elif reply := self.support.on_heartbeat(message.sender, message.item, self.now_us):
+            self.cluster.send(NodeMessage(message.sender, self.id, 0, reply))
+        self.up.validate()
+
+    def send_node_heartbeats(self, interval_us: int = 0) -> None:
+        """Send a heartbeat to every other member's node, as if requests on other ranges needed them all."""
+        for other in self.cluster.members:
+            if other != self.id:
+                self.support.supports[other].want(self.now_us)
+        for node, heartbeat in self.support.take_heartbeats(self.now_us, interval_us):
+            self.cluster.send(NodeMessage(node, self.id, 0, heartbeat))
 
     def crash(self) -> None:
         """Stop the replica and discard its unpersisted state."""
@@ -238,6 +268,8 @@ class Member:
 class Cluster:
     """The members of a Raft group, the messages in flight and the virtual time."""
 
+    has_node_heartbeats = False
+
     def __init__(
         self,
         ids: Sequence[int],
@@ -274,7 +306,9 @@ class Cluster:
     # -- callbacks from members --------------------------------------------------------------------------------------
 
     def send(self, message: Message) -> None:
-        self.network.append(decode_message(encode_message(message)))
+        self.network.append(
+            message if isinstance(message, NodeMessage) else decode_message(encode_message(message))
+        )
 
     def on_ready(self, member: Member, ready: Ready) -> None:
         """A hook for subclasses, called after a replica has persisted a batch of Raft output (`Ready`)."""
@@ -326,8 +360,7 @@ class Cluster:
         member = self.members.get(message.to)
         if member is None or member.raft is None or (message.sender, message.to) in self.cut:
             return
-        member.raft.step(message, member.now_us)
-        member.raft.validate()
+        member.step(message)
         self.pump(member)
 
     def settle(self) -> None:

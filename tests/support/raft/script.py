@@ -4,7 +4,7 @@ Runs are deterministic. Replica n has an election timeout of 500 + 100 * (n - 1)
 and nothing happens except through these commands:
 
     group 1 2 3 [voters=1,2] [append=BYTES] [inflight=N] [window=BYTES] [uncommitted=BYTES] [beats=yes]
-          [gather=MS] [bulk=MS] [defer=BYTES]    create the group
+          [gather=MS] [bulk=MS] [defer=BYTES] [support=yes]    create the group
     join 4                     add a replica without a configuration
     settle                     deliver messages until none is left
     deliver [FROM>TO …]        deliver the messages now in flight (on these links), but not their responses
@@ -12,13 +12,14 @@ and nothing happens except through these commands:
     time MS [quiet]            advance the time, fire timers and deliver messages ("quiet": deliver none)
     campaign N | propose N DATA… | transfer N TO | config N VOTERS | quiesce N | unquiesce N | hurry N
     learners N [LEARNERS] | joint N VOTERS      N proposes these learners, or a joint change to these voters
-    uninitialize N             N discards its state
-    silently COMMAND …         run the command without printing its trace
-    snapshots fail|ok|wait     set the outcome of later snapshots ("wait": never sent or reported)
-    isolate N | cut FROM>TO | heal | crash N | restart N | compact N INDEX
-    hold N | release N         stall or resume N's disk; while it is stalled, N's Ready stays outstanding, and N sends
-                               only the messages of a transfer
-    status [N …] | log [N …] | lease N | peers N
+    keep FROM>TO …             take the messages on these links aside; `replay` delivers them
+    beat N                     N's node sends a heartbeat to each other node (with support=yes)
+    read N                     a request reaches N, which renews its lease if it is quiescent, and says whether it
+    serves rest N                     N forgets its leader, and waits for `unquiesce` uninitialize N             N
+    discards its state silently COMMAND …         run the command without printing its trace snapshots fail|ok|wait
+    set the outcome of later snapshots ("wait": never sent or reported) isolate N | cut FROM>TO | heal | crash N |
+    restart N | compact N INDEX hold N | release N         stall or resume N's disk; while it is stalled, N's Ready
+    stays outstanding, and N sends only the messages of a transfer status [N …] | log [N …] | lease N | peers N
 
 Most commands print a trace. In it, `1>2 …` is a message from replica 1 to 2, and `2: …` is something that replica 2
 did, such as persisting entries. Heartbeats and their responses appear only with beats=yes. After every command,
@@ -30,7 +31,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from tests.support.golden import Command
-from tests.support.raft.cluster import Cluster, Member
+from tests.support.raft.cluster import Cluster, Member, NodeMessage
 from txndb.errors import InternalError
 from txndb.primitives.ids import ReplicaId
 from txndb.raft import (
@@ -50,6 +51,7 @@ from txndb.raft import (
     Vote,
     VoteResponse,
 )
+from txndb.raft.support import INCARNATION_SHIFT, NodeHeartbeat
 from txndb.resources.limits import COMMIT_NOTICE_US, HEARTBEAT_US
 
 
@@ -75,6 +77,11 @@ def format_entries(entries: Sequence[Entry]) -> str:
     return "[" + ", ".join(format_entry(entry) for entry in entries) + "]"
 
 
+def format_number(number: int) -> str:
+    """Format a quiescence or an epoch as `incarnation.counter`."""
+    return "{}.{}".format(*divmod(number, 1 << INCARNATION_SHIFT)) if number else "0"
+
+
 def format_message(message: Message) -> str:
     """Format a message as one line, without its send time."""
     head = f"{message.sender}>{message.to} {type(message).__name__} t{message.term}"
@@ -93,9 +100,15 @@ def format_message(message: Message) -> str:
             return f"{head} match={message.index}"
         case Heartbeat():
             quiesce = " quiesce" if message.quiesce else ""
-            return f"{head} commit={message.commit} round={message.context}{quiesce}"
+            return f"{head} commit={message.commit} round={format_number(message.quiescence)}{quiesce}"
         case HeartbeatResponse():
-            return f"{head} round={message.context}"
+            epoch = f" epoch={format_number(message.epoch)}" if message.epoch else ""
+            return f"{head} round={format_number(message.quiescence)}{epoch}"
+        case NodeMessage(item=NodeHeartbeat()):
+            return f"{message.sender}>{message.to} NodeHeartbeat"
+        case NodeMessage(item=reply):
+            withdrawn = "".join(f" withdrawn={format_number(number)}" for number in reply.withdrawn.values())
+            return f"{message.sender}>{message.to} NodeHeartbeatReply epoch={format_number(reply.epoch)}{withdrawn}"
         case _:
             return head
 
@@ -141,6 +154,7 @@ class RaftScript:
 
     def __init__(self) -> None:
         self._cluster: TracingCluster | None = None
+        self._kept: list[Message] = []
 
     @property
     def cluster(self) -> TracingCluster:
@@ -181,6 +195,7 @@ class RaftScript:
             )
 
         TracingCluster.trace = []
+        TracingCluster.has_node_heartbeats = "support" in options
         self._cluster = TracingCluster(
             [int(arg) for arg in command.args],
             make_options,
@@ -215,6 +230,16 @@ class RaftScript:
         for message in self._take_messages(pairs):
             if beats or not isinstance(message, Heartbeat | HeartbeatResponse):
                 self.cluster.trace.append(f"lost {format_message(message)}")
+
+    def _do_keep(self, *pairs: str) -> None:
+        self.cluster.pump_all()
+        self._kept += self._take_messages(pairs)
+
+    def _do_replay(self) -> None:
+        kept, self._kept = self._kept, []
+        for message in kept:
+            self.cluster.trace.append(f"late {format_message(message)}")
+            self.cluster.deliver(message)
 
     def _do_time(self, amount_ms: str, *mode: str) -> None:
         cluster = self.cluster
@@ -264,6 +289,21 @@ class RaftScript:
 
     def _do_unquiesce(self, number: str) -> None:
         self._member(number).up.unquiesce(self.cluster.now_us)
+
+    def _do_rest(self, number: str) -> None:
+        self._member(number).up.rest()
+
+    def _do_beat(self, number: str) -> None:
+        self._member(number).send_node_heartbeats()
+
+    def _do_read(self, number: str) -> str:
+        raft = self._member(number).up
+        if raft.quiesced:
+            raft.renew_lease(self.cluster.now_us)
+        if raft.lease_until_us <= self.cluster.now_us:
+            return "has no lease"
+        is_replaced = any(leader.up.term > raft.term for leader in self.cluster.leaders())
+        return "SERVES ALTHOUGH IT IS REPLACED" if is_replaced else "serves"
 
     # -- faults ------------------------------------------------------------------------------------------------------
 

@@ -1,8 +1,8 @@
 """Proves that idle ranges have no changes up to a timestamp, without waking them (rule X4).
 
-A quiescent range has no lease. Its leader therefore first promises to commit nothing more at or below a past timestamp,
-and then has a quorum confirm that its term is still the latest. Any successor is thus elected after that timestamp, and
-commits above it (rule L1). One call to each node serves all ranges.
+A quiescent range may have no lease. Its leader therefore first promises to commit nothing more at or below a past
+timestamp, and then has a quorum confirm that its term is still the latest. Any successor is thus elected after that
+timestamp, and commits above it (rule L1). One call to each node serves all ranges.
 """
 
 from __future__ import annotations

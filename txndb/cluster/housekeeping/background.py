@@ -14,7 +14,7 @@ are correct without this work, but it keeps the cluster healthy. It:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 
 from txndb.cluster.housekeeping.clock_keeper import ClockKeeper
@@ -23,6 +23,7 @@ from txndb.cluster.housekeeping.index import RangeIndex
 from txndb.cluster.housekeeping.split_queue import SplitQueue
 from txndb.cluster.placement.placement import Placement
 from txndb.cluster.replicas.consistency import running_checksums
+from txndb.cluster.replicas.store.active_ranges import TRANSFERS_MAX
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire import leader_checks
 from txndb.cluster.wire.messages import AliveQuery, AliveReply
@@ -43,6 +44,7 @@ SPLIT_QUEUE_EVERY_S = 0.5
 DISK_S = 1.0
 DECISION_TIMEOUT_US = 5_000_000
 RECOVERY_TIMEOUT_US = 30_000_000
+HANDOVER_PROGRESS = 100
 FULL_DISK_GC_EVERY_US = 10_000_000
 """How often a node looks for garbage while its own disk or that of a peer is full."""
 
@@ -65,6 +67,8 @@ class BackgroundTasks:
         self.garbage = GarbageCollector(node)
         self._leader_checks = leader_checks.LeaderChecks(node, node.calls)
         self._collected_us = 0
+        self._sheds_leases = False
+        """Whether more leases may have to be transferred before the next round."""
         self._asked_us = 0
         """When gateways were last asked which of the transactions that hold locks here are still running."""
 
@@ -106,8 +110,9 @@ class BackgroundTasks:
         store.capacity.charge_moved_rows()
         if store.capacity.is_check_due:
             self._start_disk_check()
-        store.capacity.check_engine(TICK_S, store.leaders)
-        store.flush_loop.tick()
+        store.capacity.check_engine(TICK_S, store.active.leaders_in_use)
+        store.resources.support.is_enabled = self._node.version_in_use >= Since.NODE_HEARTBEATS
+        store.tick()
         self._node.routes.on_tick()
         self._node.calls.sweep(self._node.version_in_use)
         if store.flush_loop.flush_count == self._flush_count:  # under load, each flush attests the one before
@@ -117,6 +122,8 @@ class BackgroundTasks:
             self._compact()  # before the engine would sync all of it by itself, on the event loop
         if not store.engine.is_migrated:
             self._migrate_engine()
+        if self._sheds_leases:
+            self._shed_leases_if_unable()
         self.index.on_tick()
         self._placement.on_tick()
 
@@ -134,23 +141,23 @@ class BackgroundTasks:
 
     def _check_liveness(self) -> None:
         self._clock_keeper.on_time()
-        if not self._node.clock.within_bound():
-            self._transfer_all(self._clock_watch.serving)  # this node cannot serve, but those peers may (T1)
-        elif not self._node.store.capacity.has_room:
-            self._transfer_all(
-                self._clock_watch.serving
-            )  # this node accepts no writes, but those peers do (P1)
+        self._node.store.active.begin_round()
+        self._shed_leases_if_unable()
         now_us = self._node.env.time.monotonic_us()
         late = now_us - self._asked_us > 2 * LIVENESS_S * 1e6
         self._asked_us = now_us
         self._placement.on_time()
-        if not self._placement.scan_backoff.skips(self._node.store):
-            self._scan_leaders(now_us, late=late)
+        self._scan_leaders(now_us, late=late)
         self._node.sql.on_time()
 
+    def _shed_leases_if_unable(self) -> None:
+        """Transfer leases to the peers that serve, if this node cannot serve (T1) or accepts no writes (P1)."""
+        is_able = self._node.clock.within_bound() and self._node.store.capacity.has_room
+        self._sheds_leases = not is_able and self._transfer_some(self._clock_watch.serving)
+
     def _scan_leaders(self, now_us: int, *, late: bool) -> None:
-        leaders = list(self._node.store.leaders())
-        self._check_version(leaders)
+        leaders = self._node.store.active.leaders()
+        self._check_version()
         for replica in leaders:
             leaseholder = replica.leaseholder
             if leaseholder is not None:
@@ -177,8 +184,8 @@ class BackgroundTasks:
                 leaseholder.closed_timestamps.advance()
             self._node.store.process_outputs(replica)
 
-    def _check_version(self, led_replicas: Iterable[Replica]) -> None:
-        if self._node.version.is_due() and any(replica.range_id == 1 for replica in led_replicas):
+    def _check_version(self) -> None:
+        if self._node.version.is_due() and self._node.store.leads_first_range():
             self._node.spawn(self._node.version.raise_if_due(), "cluster version")
 
     def _ask_gateways(self, replica: Replica, leaseholder: Leaseholder, now_us: int, *, late: bool) -> None:
@@ -294,7 +301,7 @@ class BackgroundTasks:
         """
         self._collected_us = self._node.env.time.monotonic_us()
         self._node.spawn(self.garbage.collect(), "garbage")
-        if any(replica.range_id == 1 for replica in self._node.store.leaders()):
+        if self._node.store.leads_first_range():
             self._node.spawn(self._node.sql.collect_garbage(), "dropped tables")
 
     def _compact(self) -> None:
@@ -304,7 +311,7 @@ class BackgroundTasks:
     def _start_disk_check(self) -> None:
         store = self._node.store
         if not store.disk.is_hanging:
-            self._node.spawn(store.capacity.check_disk(store.flush_loop.awake), "disk")
+            self._node.spawn(store.capacity.check_disk(store.active.slots()), "disk")
         now_us = self._node.env.time.monotonic_us()
         lacks_space = not store.capacity.has_room or store.resources.full_peers
         if lacks_space and now_us - self._collected_us >= FULL_DISK_GC_EVERY_US:
@@ -313,10 +320,13 @@ class BackgroundTasks:
     # -- draining ------------------------------------------------------------------------------------------
 
     async def hand_over_leases(self) -> None:
-        """Transfer each lease to a live replica, and wait until all have moved with their locks, or until the time
-        limit has passed.
+        """Transfer each lease to a live replica, and wait until all have moved with their locks.
+
+        It gives up when `LEASES_HANDOVER_US` have passed without the number of leases falling by `HANDOVER_PROGRESS`.
         """
         node = self._node
+        tally = self._placement.store_pool.tally
+        lease_count = tally.update(node.store).leases
         deadline_us = node.env.time.monotonic_us() + LEASES_HANDOVER_US
         while node.env.time.monotonic_us() < deadline_us:
             # Nodes that stop together would pass their leases to and fro.
@@ -325,28 +335,31 @@ class BackgroundTasks:
                 for member, report in self._placement.store_pool.reports.items()
                 if not report.available
             }
-            targets = (self._clock_watch.serving or node.live_peers).keys() - unavailable
-            if not self._transfer_all(targets) and not node.handovers.are_pending:
+            available = (self._clock_watch.serving or node.live_peers).keys() - unavailable
+            self._transfer_some(available)
+            replicas = (slot.replica for slot in node.store.slots.values())
+            leaders = (replica for replica in replicas if replica.leaseholder is not None)
+            if (
+                not any(self._targets(replica, available) for replica in leaders)
+                and not node.handovers.are_pending
+            ):
                 return
             await asyncio.sleep(TICK_S)
+            if tally.update(node.store).leases <= lease_count - HANDOVER_PROGRESS:
+                lease_count = tally.totals.leases
+                deadline_us = node.env.time.monotonic_us() + LEASES_HANDOVER_US
 
-    def _transfer_all(self, available: Collection[NodeId]) -> int:
-        """Start a transfer of each lease to a live replica on one of the `available` nodes. Returns how many
-        started."""
-        started_count = 0
-        for slot in list(self._node.store.slots.values()):
-            replica = slot.replica
-            state = slot.replica.state
-            if replica.leaseholder is None:
-                continue
-            live = self._node.live_peers
-            nodes = state.descriptor.nodes() if state is not None else ()
-            targets = [node for node in nodes if node in live and node in available]
-            if targets:
-                started_count += 1
+    def _transfer_some(self, available: Collection[NodeId]) -> bool:
+        """Start to transfer the next leases to replicas on the `available` nodes. Return whether others may follow."""
+        for replica in self._node.store.active.leases_to_transfer():
+            if targets := self._targets(replica, available):
                 unfit = self._node.store.resources.unfit
                 self._transfer(replica, [node for node in targets if node not in unfit] or targets)
-        return started_count
+        return bool(available) and self._placement.store_pool.tally.totals.leases > TRANSFERS_MAX
+
+    def _targets(self, replica: Replica, available: Collection[NodeId]) -> list[NodeId]:
+        nodes = replica.state.descriptor.nodes() if replica.state is not None else ()
+        return [node for node in nodes if node in self._node.live_peers and node in available]
 
     def _transfer(self, replica: Replica, targets: list[NodeId]) -> None:
         state = replica.state

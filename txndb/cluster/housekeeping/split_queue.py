@@ -20,7 +20,6 @@ from typing import Final
 from txndb.cluster import compat
 from txndb.cluster.housekeeping.compat import VoterAdder
 from txndb.cluster.members.membership import NEXT_RANGE_KEY, take_number
-from txndb.cluster.replicas.quiescence import ScanBackoff
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import META_END, TABLES, decode_data_key
 from txndb.errors import UnavailableError
@@ -51,7 +50,6 @@ class SplitQueue:
 
     def __init__(self, node: NodeRole) -> None:
         self._node = node
-        self._scan_backoff = ScanBackoff()
         self._last_policy = node.policy
         self._measuring = False
         self._separating = asyncio.Lock()
@@ -59,26 +57,26 @@ class SplitQueue:
 
     def turn(self) -> None:
         """Start measuring the ranges that have grown. In an old cluster, also add a missing replica."""
-        if self._scan_backoff.skips(self._node.store):
-            return
-        if not self._measuring and self._next_due() is not None:
+        if not self._measuring and self._due():
             self._measuring = True
             self._node.spawn(self._measure_all(), "sizes")
         self._voter_adder.add_next_voter()
 
     async def _measure_all(self) -> None:
         try:
-            while (replica := self._next_due()) is not None and replica.state is not None:
-                await self.check_size(replica.state)
+            while due := self._due():
+                for replica in due:
+                    if self._is_due(replica) and replica.state is not None:
+                        await self.check_size(replica.state)
         finally:
             self._measuring = False
 
-    def _next_due(self) -> Replica | None:
-        leaders = self._node.store.leaders()
-        due = (
-            leader for leader in leaders if leader.state is not None and leader.state.unmeasured_bytes >= 0
-        )
-        return next((replica for replica in due if self._may_split(replica)), None)
+    def _due(self) -> list[Replica]:
+        return [replica for replica in self._node.store.active.leaders() if self._is_due(replica)]
+
+    def _is_due(self, replica: Replica) -> bool:
+        has_grown = replica.state is not None and replica.state.unmeasured_bytes >= 0
+        return has_grown and replica.is_serving and self._may_split(replica)
 
     def _may_split(self, replica: Replica) -> bool:
         """Return whether a range that has grown may be split now. Another node may lead the right half, which restarts
@@ -97,13 +95,16 @@ class SplitQueue:
 
     def on_policy(self) -> None:
         """React to changed zone settings: schedule a new measurement of each range whose maximum size was lowered."""
+        policy = self._node.policy
+        if (self._last_policy.default, self._last_policy.tables) == (policy.default, policy.tables):
+            return
         for slot in self._node.store.slots.values():
             state = slot.replica.state
             if state is not None and self._last_policy.zone_at(
                 state.descriptor.start
             ).range_max_bytes > self._bytes_max(state):
                 state.unmeasured_bytes = 0
-        self._last_policy = self._node.policy
+        self._last_policy = policy
 
     def _bytes_max(self, state: RangeState) -> int:
         return self._node.policy.zone_at(state.descriptor.start).range_max_bytes
@@ -201,11 +202,7 @@ class SplitQueue:
 
     async def _new_range_id(self) -> RangeId:
         """Allocate a range id above all known ones: the counter may have lost commits in a recovery (G13)."""
-        known_ids = (
-            max(descriptor.range_id, descriptor.merged_id_max)
-            for descriptor in self._node.sender.cache.descriptors()
-        )
-        lowest = max(max(known_ids, default=0) + 1, self._node.options.first_counters.range_id)
+        lowest = max(self._node.sender.cache.range_id_max + 1, self._node.options.first_counters.range_id)
         return RangeId(await take_number(self._node, NEXT_RANGE_KEY, lowest))
 
 

@@ -1,8 +1,8 @@
 """Makes a silent node cost requests one timeout, however many ranges it leads.
 
 The followers of a quiescent range do not notice that their leader is gone. When a request needs a silent node
-(`txndb.cluster.wire.routes`), this node therefore wakes all replicas that follow it, so that their elections run at the
-same time. It also asks the other members to check that node, and to do the same if it does not answer them either.
+(`txndb.cluster.wire.routes`), this node therefore queues all replicas that follow it for their elections
+(rule Z1). It also asks the other members to check that node, and to do the same if it does not answer them either.
 
 While no request needs the node, its ranges are left alone until the failure detector reports it.
 """
@@ -53,7 +53,7 @@ class SilentPeers:
         if node.calls.fail_all(peer, "does not answer"):
             self.on_needed(peer)
         elif node.env.time.monotonic_us() < self._needed_until_us.pop(peer, 0):
-            node.store.on_peer_unreachable(peer)
+            node.store.on_peer_silent(peer)
 
     def on_needed(self, peer: NodeId) -> None:
         """Start the elections in all ranges of a silent peer, because a request needs one of them."""
@@ -62,7 +62,7 @@ class SilentPeers:
         if now_us < self._announced_until_us.get(peer, 0):
             return
         self._announced_until_us[peer] = now_us + REMEMBER_US
-        node.store.on_peer_unreachable(peer)
+        node.store.on_peer_silent(peer)
         for other in node.live_peers:
             if other != peer:
                 node.send(other, Unanswered(peer))

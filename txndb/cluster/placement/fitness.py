@@ -57,16 +57,13 @@ class Fitness:
         self._is_failing = is_failing
 
     def _give_up_leases(self) -> None:
-        """Transfer all leases at once, except those of ranges that need this node for a quorum anyway."""
+        """Transfer the next leases, except those of ranges that need this node for a quorum anyway."""
         store = self._node.store
-        for slot in list(store.slots.values()):
-            replica = slot.replica
-            holder = replica.leaseholder
-            if holder is not None and not replica.raft.is_transferring:
-                if successor := self._choose_successor(replica):
-                    store.handle(
-                        replica.range_id, api.TransferLease(holder.state.descriptor.start, successor), None
-                    )
+        for replica in store.active.leases_to_transfer():
+            if replica.state is not None and (successor := self._choose_successor(replica)):
+                store.handle(
+                    replica.range_id, api.TransferLease(replica.state.descriptor.start, successor), None
+                )
 
     def _choose_successor(self, replica: Replica) -> NodeId | None:
         """Return a caught-up voter that the other working voters can elect. It must be fit, unless none is and this

@@ -54,6 +54,7 @@ class LeaseBalancer:
             if replica.leaseholder is not None
         ]
         leases.sort(key=lambda lease: _order(me, lease[0], lease[1], views, node))
+        lease_count = max(len(leases), me.leases)
         moved_count = 0
         well_placed: set[object] = set()
         for replica, load in leases:
@@ -61,7 +62,7 @@ class LeaseBalancer:
                 continue
             descriptor = holder.state.descriptor
             settled = now_us - holder.meter.since_us > SETTLED_US
-            balance = policy.settings.rebalance and settled and moved_count <= len(leases) // SHARE
+            balance = policy.settings.rebalance and settled and moved_count <= lease_count // SHARE
             situation = (descriptor.replicas, zone := policy.zone_at(descriptor.start), load, balance)
             if situation in well_placed or descriptor.is_changing or not holder.may_change():
                 continue

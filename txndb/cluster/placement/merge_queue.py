@@ -78,7 +78,9 @@ class MergeQueue:
     def on_time(self, leaders: list[Replica]) -> None:
         """Resume the merges in progress, or start one that is due. Called about once a second."""
         inherited = self._store_pool.aligned_by_others()
-        for replica in leaders:
+        slots = self._node.store.slots
+        others = [slots[range_id].replica for range_id in sorted(inherited) if range_id in slots]
+        for replica in [*leaders, *(other for other in others if other.is_serving)]:
             holder = replica.leaseholder
             if holder is None or not holder.state.descriptor.mergeable or replica.range_id in self.merging:
                 continue

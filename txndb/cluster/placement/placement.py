@@ -21,7 +21,6 @@ from txndb.cluster.placement.merge_queue import MergeQueue
 from txndb.cluster.placement.replicate_queue import ReplicateQueue, describe
 from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.replicas.consistency import ConsistencyChecker
-from txndb.cluster.replicas.quiescence import ScanBackoff
 from txndb.cluster.replicas.receiving import SnapshotReceiver
 from txndb.cluster.replicas.replica_gc import ReplicaGC
 from txndb.cluster.replicas.sending import SnapshotSender
@@ -53,7 +52,6 @@ class Placement:
         self.sender = SnapshotSender(node)
         self.receiver = SnapshotReceiver(node, self.replica_gc)
         self.consistency = ConsistencyChecker(node)
-        self.scan_backoff = ScanBackoff()
         self._survey_due = True
         self._probe_due = False
         self._rounds_skipped = 0
@@ -75,7 +73,6 @@ class Placement:
 
     def _broadcast_policy(self) -> None:
         self._on_policy()
-        self.scan_backoff.reset()
         self._survey_due = True
         for peer in self._node.live_peers:
             self._node.send(peer, PolicyNews(self.keeper.policy))
@@ -91,7 +88,7 @@ class Placement:
             self.store_pool.report(list(self.replicate_queue.pinned), probe=self._probe_due)
             self._probe_due = False
         if should_survey:
-            self.replicate_queue.survey(list(self._node.store.leaders()))
+            self.replicate_queue.survey()
 
     def on_time(self) -> None:
         """Expire a partial snapshot, refresh the policy and detect silent members. Called about once a second."""
@@ -105,16 +102,17 @@ class Placement:
     def run_queues(self, leaders: list[Replica]) -> None:
         """Run one round of replica GC, splits, merges, consistency checks, decommissioning and lease transfers.
 
-        Called after `on_time`, unless `scan_backoff` skips the round.
+        It is called after `on_time`, with the leaders that are due for a visit.
         """
         if not self._is_enabled():
+            self.store_pool.count()
             return
         self.replica_gc.on_time()
         self.replicate_queue.remind_removed_nodes()
         self.load_splitter.on_time(leaders)
         self.merger.on_time(leaders)
-        self.consistency.on_time(leaders)
-        if leaders and leaders[0].range_id == 1:
+        self.consistency.on_time(self.store_pool.tally.totals.serving)
+        if self._node.store.leads_first_range():
             self.decommissioner.on_time()
         self.store_pool.count()
         if self._skips_round():

@@ -28,7 +28,8 @@ from txndb.cluster.placement.disks import DiskUse
 from txndb.cluster.placement.leases import SETTLED_US
 from txndb.cluster.placement.load import RangeLoad, is_turn_of
 from txndb.cluster.placement.setbacks import Setbacks
-from txndb.cluster.placement.store_pool import StorePool, group_of, levels_of, load_of
+from txndb.cluster.placement.store_pool import StorePool, levels_of, load_of
+from txndb.cluster.placement.tally import group_of
 from txndb.cluster.policy import Zone
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Descriptors, Member
@@ -41,6 +42,8 @@ from txndb.releases.versions import Since
 
 CHANGES_MAX: Final = 2
 """The limit on concurrent changes. With two, a slow change does not delay a repair. At most one is for balance."""
+REQUEUED_MAX: Final = 100
+"""How many of the most urgent waiting changes are considered again, even if their ranges are not due for a visit."""
 LEARNER_TIMEOUT_US: Final = 8_000_000
 """A learner is dropped once its node has been unresponsive for this long. A shorter outage only pauses its snapshot."""
 BALANCE_EVERY_US: Final = 900_000
@@ -89,10 +92,19 @@ class ReplicateQueue:
             if (descriptor := self._node.sender.cache.of_range(range_id)) is not None:
                 self._node.send(removed, Descriptors([descriptor]))
 
-    def survey(self, leaders: list[Replica]) -> None:
-        """Choose a replica change for each range that this node leads. Start the most urgent ones, and queue the
+    def _candidates(self) -> list[Replica]:
+        """Return the leaders that are active, have a queued change or are being aligned for a merge."""
+        store = self._node.store
+        pinned = [store.slots[range_id].replica for range_id in self.pinned if range_id in store.slots]
+        queued = [replica for replica, _ in self.queue[:REQUEUED_MAX]]
+        others = [replica for replica in (*pinned, *queued) if replica.is_serving]
+        return list(dict.fromkeys([*store.active.leaders(), *others]))
+
+    def survey(self) -> None:
+        """Choose a replica change for each range that is due for a visit. Start the most urgent ones, and queue the
         others.
         """
+        leaders = self._candidates()
         views = self._store_pool.views()
         now_us = self._node.env.time.monotonic_us()
         self._setbacks.observe(self._node.all_members(), now_us)

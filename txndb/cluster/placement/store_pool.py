@@ -9,7 +9,6 @@ that long is dead too (A1).
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Mapping
 from typing import Final
 
@@ -22,10 +21,10 @@ from txndb.cluster.placement.allocator import NodeView
 from txndb.cluster.placement.disks import DiskUse
 from txndb.cluster.placement.keeper import PolicyKeeper
 from txndb.cluster.placement.load import DIFFERENCE_US_MIN, Level, RangeLoad
+from txndb.cluster.placement.tally import Tally, group_of
 from txndb.cluster.policy import DecommissionStage
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Descriptors, Member, PolicyNews, Report
-from txndb.encoding.keys import decode_group_prefix
 from txndb.primitives.ids import NodeId, RangeId
 from txndb.raft.quorum import majority_value
 from txndb.ranges.descriptor import node_of
@@ -55,6 +54,7 @@ class StorePool:
         self._keeper = keeper
         self.reports: dict[NodeId, Report] = {}
         self.detector = FailureDetector(node.env.rand)
+        self.tally = Tally()
         self.has_changed = False
         """Whether a member's report or liveness has changed since `Placement` last reset this."""
         self._announced: Report | None = None
@@ -138,7 +138,7 @@ class StorePool:
         ]
         for member in newly_silent:
             node.store.resources.absent.add(member)
-            node.store.on_peer_unreachable(member)
+            node.store.on_peer_silent(member)
         dead = {
             member: self._observers_of(member)
             for member in (*detector.suspects, *self.stalled_since_us)
@@ -155,38 +155,20 @@ class StorePool:
         """Count this node's replicas, leases and load for the next reports."""
         node = self._node
         now_us = node.env.time.monotonic_us()
-        replicas = Counter[int]()
-        leases = Counter[int]()
-        load = lease_us = replica_us = local_lease_us = 0
-        receiving = False
-        for slot in node.store.slots.values():
-            replica = slot.replica
-            replica.replica_time.end_period(now_us)
-            if replica.replica_id in replica.raft.config.voters:
-                replicas[group_of(replica)] += 1
-                replica_us += replica.replica_time.rate_us
-            elif slot.partial is not None or replica.replica_id in replica.raft.config.learners:
-                receiving = True
-            if replica.leaseholder is not None:
-                meter = replica.leaseholder.meter
-                leases[group_of(replica)] += 1
-                load += meter.load
-                replica.lease_time.end_period(now_us)
-                replica.replication_time.end_period(now_us)
-                lease_us += replica.lease_us
-                if meter.demand.main_gateway == node.node:
-                    local_lease_us += replica.lease_us
-        if (replicas.total(), leases.total()) != (self._counted.replicas, self._counted.leases):
+        totals = self.tally.update(node.store)
+        if (totals.replicas, totals.leases) != (self._counted.replicas, self._counted.leases):
             self._moved_us = now_us
-        self._counted = Report(0, False, receiving, replicas.total(), leases.total(), load, [])
+        self._counted = Report(
+            0, False, totals.receiving > 0, totals.replicas, totals.leases, totals.load, []
+        )
         if node.version_in_use >= Since.PROCESSOR_TIME:
             self._counted = replace(
                 self._counted,
-                lease_us=lease_us,
-                replica_us=replica_us,
-                local_lease_us=local_lease_us,
-                group_replicas={group_id: count for group_id, count in replicas.items() if group_id},
-                group_leases={group_id: count for group_id, count in leases.items() if group_id},
+                lease_us=totals.lease_us,
+                replica_us=totals.replica_us,
+                local_lease_us=totals.local_lease_us,
+                group_replicas=dict(self.tally.group_replicas),
+                group_leases=dict(self.tally.group_leases),
             )
 
     def report(self, aligning: list[RangeId], *, probe: bool) -> None:
@@ -219,7 +201,7 @@ class StorePool:
         )
         if node.version_in_use >= Since.DISK_BALANCE:
             capacity = node.store.capacity
-            free_bytes = capacity.unreserved_bytes(slot.replica for slot in node.store.slots.values())
+            free_bytes = capacity.unreserved_bytes(node.store.active.replicas())
             node.store.resources.staging_room[node.node] = free_bytes
             report = replace(report, stored_bytes=capacity.stored_bytes, free_bytes=free_bytes)
         self.reports[node.node] = report
@@ -321,12 +303,6 @@ class StorePool:
             view.group_replicas.update(report.group_replicas)
             view.group_leases.update(report.group_leases)
         return view
-
-
-def group_of(replica: Replica) -> int:
-    """Return the id of the group in which a range begins, or 0."""
-    group = replica.state and decode_group_prefix(replica.state.descriptor.start)
-    return group[0] if group else 0
 
 
 def levels_of(views: Mapping[NodeId, NodeView]) -> tuple[Level, Level]:

@@ -69,12 +69,15 @@ class ConsistencyChecker:
         self.checked_count = self.differing_count = self.quarantined_count = 0
         node.member_calls.answer(SUBJECT, ChecksumRequest, self._answer)
 
-    def on_time(self, leaders: list[Replica]) -> None:
+    def on_time(self, lease_count: int) -> None:
         """Start the next check when it is due. Checks are spread over the interval."""
         node = self._node
         every_us = node.policy.settings.consistency_check_interval
         now_us = node.env.time.monotonic_us()
-        if not every_us or self.checking or (now_us - self._began_us) * len(leaders) < every_us:
+        if not every_us or self.checking or (now_us - self._began_us) * lease_count < every_us:
+            return
+        leaders = list(node.store.leaders())
+        if not leaders:
             return
         # Start at a random range: otherwise a node that restarts often would never reach the last one.
         last = self._last_range_id or leaders[node.env.rand.randrange(len(leaders))].range_id

@@ -34,11 +34,10 @@ class ReplicaGC:
     def on_time(self) -> None:
         """Check whether frozen or leaderless replicas are obsolete. Called about once a second."""
         now_us = self._node.env.time.monotonic_us()
-        for range_id, slot in self._node.store.slots.items():
-            replica = slot.replica
+        for replica in self._node.store.active.replicas():
             frozen = replica.state is not None and replica.state.freeze is not None
             if frozen or replica.raft.leaderless_us(now_us) > LEADERLESS_US:
-                self._suspects[range_id] = None
+                self._suspects[replica.range_id] = None
         self._check_suspects()
 
     def on_descriptor(self, descriptor: RangeDescriptor) -> None:
@@ -93,8 +92,7 @@ class ReplicaGC:
                     self._node.store.lifecycle.destroy(slot)
         except TxndbError as error:
             log_if_internal(error)
-            slot.replica.wake()  # a quiescent replica would never be checked again
-            self._node.store.process_outputs(slot.replica)
+            self._node.store.wake_queue.hurry(slot)  # a quiescent replica would never be checked again
         finally:
             self._checking.discard(last_descriptor.range_id)
         self._check_suspects()

@@ -13,6 +13,7 @@ import msgspec
 from txndb.cluster.policy import Policy
 from txndb.errors import ProtocolError
 from txndb.primitives.ids import AttemptId, NodeId, RangeId
+from txndb.raft.support import NodeHeartbeat, NodeHeartbeatReply
 from txndb.raft.types import NATURAL, AnyMessage
 from txndb.ranges.api import Probe, Request, Response
 from txndb.ranges.contention import Conflict
@@ -303,6 +304,8 @@ Item = (
     | Hurry
     | SequenceRequest
     | SequenceResponse
+    | NodeHeartbeat
+    | NodeHeartbeatReply
 )
 
 _encoder = msgspec.msgpack.Encoder()

@@ -504,14 +504,21 @@ class Leaseholder:
         """Whether the next leader could use all locks as they are now, whatever the proposed commands do (L4)."""
         return self._proposals.all_keep(self.state.descriptor.generation)
 
-    def is_at_rest(self) -> bool:
-        """Whether nothing is locked, proposed or waited for."""
+    def needs_no_heartbeats(self) -> bool:
+        """Whether the range may quiesce if it keeps its lease (Z2). Transactions may still hold and await locks."""
         return (
             self.serving
             and not self.is_reclaiming
             and self.state.freeze is None
-            and not self.locks.entries
             and not self._proposals.by_index
+            and not self._waits.awaiting_lease
+        )
+
+    def is_at_rest(self) -> bool:
+        """Whether nothing is locked, proposed or waited for."""
+        return (
+            self.needs_no_heartbeats()
+            and not self.locks.entries
             and not self._commit_wait.waiting
             and not self._waits.handles()
         )

@@ -33,6 +33,7 @@ from txndb.sim.broken import (
     stores,
     streams,
     subscriptions,
+    support,
     txn,
     wires,
     yielding,
@@ -41,6 +42,7 @@ from txndb.sim.broken.variants import Variant
 
 _PARTS: Final = (
     raft,
+    support,
     raftlog,
     stores,
     ranges,

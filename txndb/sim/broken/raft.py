@@ -46,9 +46,9 @@ def _count_the_farthest(raft: Raft) -> dict[ReplicaId, int]:
 
 def _lease_by_hope(raft: Raft) -> int:
     """Treat the leader's lease as valid until it steps down, even without acknowledgements from a quorum."""
-    if raft.role is not Role.LEADER or raft.commit < raft._term_start or raft.quiesced:
+    if raft.role is not Role.LEADER or raft.commit < raft._term_start:
         return 0
-    return raft._heartbeat_us + raft.options.election_max_us
+    return max(raft._heartbeat_us, raft._now_us) + raft.options.election_max_us
 
 
 def _count_withheld(raft: Raft) -> dict[ReplicaId, int]:

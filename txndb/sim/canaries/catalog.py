@@ -944,6 +944,35 @@ CANARIES: Final = (
         caught_by="exclusion of leases",
     ),
     Canary(
+        "Z2",
+        "a quiescent leader counts node heartbeats that were not answered",
+        scene=DEPOSED_LEADERS.but(think_us=1_000_000, clients=4, seconds=8.0),
+        caught_by="exclusion of leases",
+    ),
+    Canary(
+        "Z2-time",
+        "a follower forgets when its node last answered a heartbeat",
+        script="raft/Z2_node_heartbeats",
+    ),
+    Canary("Z2-vote", "a follower stays covered when it votes", script="raft/Z2_vote"),
+    Canary(
+        "Z2-late-ack",
+        "a leader forgets the withdrawals that it has confirmed",
+        script="raft/Z2_late_acknowledgement",
+    ),
+    Canary(
+        "Z2-late-quiescence",
+        "a follower withdraws the last quiescence, and not the highest",
+        script="raft/Z2_late_quiescence",
+    ),
+    Canary("Z2-replica", "withdrawals are deleted with their replica", script="raft/Z2_lost_replica"),
+    Canary("Z2-epoch", "support epochs repeat after a restart", script="raft/Z2_restarted_follower"),
+    Canary(
+        "Z2-replies",
+        "a leader combines the epoch of one reply with the time of another",
+        script="raft/Z2_reordered_replies",
+    ),
+    Canary(
         "A1",
         "a node does not notice that its disk has stalled",
         scene=AT_REST.but(lasting="stalled_disk"),

@@ -29,6 +29,7 @@ from txndb.sim.machine.host import Parts, SimEnvironment, SqlSession
 from txndb.sim.machine.publisher import PublisherConnection
 from txndb.sim.machine.sockets import Endpoint, Listener, host_name_of
 from txndb.sim.watchers.attempts import WatchedNode
+from txndb.sim.watchers.leases import renewable_lease_us
 from txndb.sim.watchers.log_size import LogSizeWatch
 from txndb.sim.watchers.moments import PollSchedule
 from txndb.sim.watchers.placement import shared_machine
@@ -178,7 +179,7 @@ class NodeCore:
 
     def leases(self) -> list[int]:
         now_us = self.node.env.time.monotonic_us()
-        return [id_ for id_, slot in self._slots().items() if slot.replica.raft.lease_until_us > now_us]
+        return [id_ for id_, slot in self._slots().items() if renewable_lease_us(slot.replica.raft) > now_us]
 
     def applied(self, after: dict[int, int]) -> dict[int, list[tuple[int, int]]]:
         found = {}

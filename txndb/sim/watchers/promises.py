@@ -7,7 +7,7 @@ simulated replica is a `WatchedReplica`, which reports its leaseholder's actions
 Below, `read_ts` is the highest timestamp at which a range has been read, and `earliest` and `latest` are a node's clock
 minus and plus its error. The promises for each range are:
 
-1. No read is answered in a Raft term after a read was answered in a later term (rules L2, L3, L4).
+1. No read is answered in a Raft term after the leader of a later term was elected (rules L2, L3, L4, Z2).
 2. `read_ts` never decreases, even across leader changes and splits, so nothing commits below an earlier read (rules L1,
    L4, R1). Clocks that exceed the error bound can break this promise (rule T5).
 3. A proposed commit timestamp, or a prepare's lower bound on it, is above all reads of the range (promise 2) and all
@@ -31,7 +31,16 @@ from typing import Any, Final, cast
 
 from txndb.primitives.ids import NodeId, RangeId, Timestamp, make_timestamp
 from txndb.raft.core import Raft
-from txndb.raft.types import AnyMessage, Config, Entry, Role, SnapshotMessage, SoftState, TimeoutNow
+from txndb.raft.types import (
+    AnyMessage,
+    Config,
+    Entry,
+    Role,
+    SnapshotMessage,
+    SoftState,
+    TimeoutNow,
+    VoteResponse,
+)
 from txndb.ranges import api
 from txndb.ranges.command import (
     Command,
@@ -47,7 +56,7 @@ from txndb.ranges.leaseholder import Handle, Leaseholder, at_once
 from txndb.ranges.leaseholder.parts import Parts
 from txndb.ranges.lockitems import SHARED
 from txndb.ranges.outputs import HurryCommit, MergeApplied, Output, SendResponse, StartedServing
-from txndb.ranges.replica import QUIESCE_TICKS, Arguments, Replica, T
+from txndb.ranges.replica import Arguments, Replica, T
 from txndb.ranges.state import UNBOUNDED, Effect, RangeState
 from txndb.sim.watchers.deferrals import judge_proposal, judge_waits
 from txndb.sim.watchers.grants import GrantTap, points
@@ -87,6 +96,8 @@ class Promises:
         self.locks = LockWatch(true_us)
         self._terms: dict[RangeId, tuple[int, str]] = {}
         """For each range, the latest term in which a read was answered, and the node that answered."""
+        self._elected: dict[RangeId, tuple[int, str]] = {}
+        """For each range, the latest term that has had a leader, and that leader's node."""
         self._read_ts: dict[RangeId, Timestamp] = {}
         """Range -> the highest timestamp at which it may have been read."""
 
@@ -94,14 +105,19 @@ class Promises:
         for finding in findings:
             self._problem(f"promises: in range {range_id} on {name}, {finding}")
 
+    def on_leading(self, name: str, range_id: RangeId, term: int) -> None:
+        """Note a leader from the step in which it is elected."""
+        if term > self._elected.get(range_id, (0, ""))[0]:
+            self._elected[range_id] = (term, name)
+
     def on_answer(self, name: str, holder: Leaseholder) -> None:
         """Check the term, `read_ts` and clock of a leaseholder that has answered or validated a read."""
         range_id = holder.state.range_id
-        term, other = self._terms.get(range_id, (0, ""))
+        term, other = self._elected.get(range_id, (0, ""))
         if holder.term < term:
             self._problem(
-                f"promises: {name} answers a read of range {range_id} in term {holder.term}, after {other} answered "
-                f"one in term {term}"
+                f"promises: {name} answers a read of range {range_id} in term {holder.term}, after {other} was "
+                f"elected in term {term}"
             )
         self._terms[range_id] = (holder.term, name)
         self._keeps_read_ts(name, holder)
@@ -284,14 +300,16 @@ class WatchedReplica(Replica):
 
     def tick(self, now_us: int) -> None:
         raft = self._raft
-        rests = self.idle_ticks + 1 < QUIESCE_TICKS or raft.quiesced
-        unchanged = not self.touched and rests and raft.deadline_us > now_us
+        was_quiescent = raft.quiesced
+        unchanged = not self.touched and raft.deadline_us > now_us
         super().tick(now_us)
-        if unchanged:
+        if unchanged and raft.quiesced == was_quiescent:
             self.touched = False  # nothing was due
 
     def step(self, message: AnyMessage) -> None:
         super().step(message)
+        if isinstance(message, VoteResponse) and self._raft.role is Role.LEADER:
+            self._promises.on_leading(self._name, self.range_id, self._raft.term)
         if isinstance(message, TimeoutNow) and self.handover is not None:
             self._moments.elected.has_come()
         if isinstance(message, SnapshotMessage):
@@ -300,6 +318,7 @@ class WatchedReplica(Replica):
     def on_soft_state(self, soft: SoftState) -> None:
         super().on_soft_state(soft)
         if soft.role is Role.LEADER:
+            self._promises.on_leading(self._name, self.range_id, soft.term)  # A sole voter gets no votes.
             self._moments.elected.has_come()
 
     def propose(self, command: Command) -> int:

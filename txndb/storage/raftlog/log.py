@@ -490,6 +490,8 @@ class RaftLog:
 
     def logs_with_entries_before(self, segment: int) -> list[ReplicaLog]:
         """Return the logs that have entries in segments older than `segment`."""
+        if segment <= next(iter(self._segments)):
+            return []
         return [replica for replica in self._replicas.values() if replica.has_entries_before(segment)]
 
     def move_entries(self, replica: ReplicaLog) -> None:

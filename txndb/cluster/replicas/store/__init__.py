@@ -7,6 +7,9 @@ requests. `txndb.cluster.node` owns the store and connects it to the network, th
 |---|---|
 | `slots` | records which replicas exist, and which key spans they occupy |
 | `flush_loop` | persists, sends and applies what Raft has ready |
+| `wake_queue` | wakes quiescent ranges a few at a time |
+| `node_heartbeats` | renews the leases of quiescent ranges |
+| `active_ranges` | chooses the replicas that periodic work visits |
 | `factory` | builds a replica from its log and its state |
 | `lifecycle` | loads, creates, uninitializes and destroys replicas |
 | `splits` | starts the right half of a split |

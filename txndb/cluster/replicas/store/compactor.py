@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from txndb.cluster.environment import Environment
 from txndb.cluster.options import RaftOptions
+from txndb.cluster.replicas.store.active_ranges import ActiveRanges
 from txndb.cluster.replicas.store.capacity import Capacity
 from txndb.cluster.replicas.store.flush_loop import FlushLoop
 from txndb.cluster.replicas.store.slots import Slot
@@ -28,6 +29,7 @@ class LogCompactor:
         log: RaftLog,
         options: RaftOptions,
         slots: Mapping[RangeId, Slot],
+        active: ActiveRanges,
         capacity: Capacity,
         flush_loop: FlushLoop,
     ) -> None:
@@ -37,6 +39,7 @@ class LogCompactor:
         self._log = log
         self._options = options
         self._slots = slots
+        self._active = active
         self._capacity = capacity
         self._flush_loop = flush_loop
         self._is_flushing = False
@@ -79,8 +82,16 @@ class LogCompactor:
                 await self._flush_loop.flush()
         return not self._log.logs_with_entries_before(limit)
 
+    def _candidates(self, recent: int) -> list[Slot]:
+        """Return the active replicas, and those whose entries keep old segments from being deleted."""
+        slots = {slot: None for slot in self._active.slots() if not slot.gone}
+        for log in self._log.logs_with_entries_before(recent):
+            if (slot := self._slots.get(RangeId(log.range_id))) is not None:
+                slots[slot] = None
+        return list(slots)
+
     async def _truncate_logs(self, recent: int, limit: int) -> None:
-        points = {slot: self._truncation_point(slot, recent, limit) for slot in self._slots.values()}
+        points = {slot: self._truncation_point(slot, recent, limit) for slot in self._candidates(recent)}
         grown = {slot: point for slot, point in points.items() if point is not None}
         if not (grown or self._engine.needs_flush() or self._engine.needs_sync()):
             return

@@ -12,6 +12,7 @@ from txndb.cluster.environment import Environment
 from txndb.cluster.identity import RECOVERED_KEY
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.replicas.recorder import Recorder
+from txndb.cluster.replicas.store.active_ranges import ActiveRanges
 from txndb.cluster.replicas.store.capacity import Capacity
 from txndb.cluster.replicas.store.compactor import LogCompactor
 from txndb.cluster.replicas.store.disk_watch import DiskWatch
@@ -19,9 +20,11 @@ from txndb.cluster.replicas.store.factory import ReplicaFactory
 from txndb.cluster.replicas.store.flush_loop import FlushLoop
 from txndb.cluster.replicas.store.installer import SnapshotInstaller
 from txndb.cluster.replicas.store.lifecycle import Lifecycle
+from txndb.cluster.replicas.store.node_heartbeats import NodeHeartbeats
 from txndb.cluster.replicas.store.owner import StoreNode
 from txndb.cluster.replicas.store.slots import ReplicaTable, Slot
 from txndb.cluster.replicas.store.splits import RightHalves
+from txndb.cluster.replicas.store.wake_queue import WakeQueue
 from txndb.cluster.replicas.store.writer import EngineWriter
 from txndb.cluster.wire.messages import Hurry, RaftEnvelope, Recall, YieldRequest
 from txndb.errors import InternalError
@@ -30,11 +33,12 @@ from txndb.raft.types import AnyMessage, Append, Ready, Snapshot, SnapshotMessag
 from txndb.ranges import api
 from txndb.ranges.command import Command
 from txndb.ranges.contention import ContentionLog
-from txndb.ranges.descriptor import RangeDescriptor, node_of
+from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.leaseholder import Matcher
 from txndb.ranges.outputs import (
     AskForLocks,
     AskToYield,
+    AwaitsSupport,
     Collected,
     ComputeChecksum,
     DescriptorChanged,
@@ -42,6 +46,7 @@ from txndb.ranges.outputs import (
     Handle,
     HurryCommit,
     MergeApplied,
+    NeedsLeader,
     NeedsSnapshot,
     NotifyWounded,
     OfferLocks,
@@ -76,6 +81,7 @@ class Store:
         compile_program: Callable[[bytes], Matcher],
         raft_options: RaftOptions = RaftOptions(),
         new_replica: Callable[..., Replica] = Replica,
+        incarnation: int = 0,
     ) -> None:
         self.engine = engine
         self.log = log
@@ -84,18 +90,33 @@ class Store:
         self.node = node
         self.recorder: Recorder | None = None
         """Records requests while a statement is traced. Change it with `set_recorder`."""
+        self._env = env
         self._owner = owner
         self._loop = asyncio.get_running_loop()
 
         table = ReplicaTable()
         self.slots = table.slots
-        self.resources = NodeResources(env.page_cache_bytes)
+        self.resources = NodeResources(env.page_cache_bytes, incarnation)
+        self.resources.peers.is_silent = owner.is_silent
+        self.resources.peers.is_down = self._is_down
         self.resources.may_have_lost_commits = engine.get(RECOVERED_KEY) is not None
         self.contention = ContentionLog(env.time)
         self.resources.contention = self.contention
         self.disk = DiskWatch(env)
         self.writer = EngineWriter(env, engine, self.disk.engine_io)
         self.capacity = Capacity(env, engine, log, self.resources, self.disk)
+        self.active = ActiveRanges(self.slots)
+        self.wake_queue = WakeQueue(
+            node=node, time=clock.source, slots=self.slots, process_outputs=self._process_outputs
+        )
+        self.node_heartbeats = NodeHeartbeats(
+            owner=owner,
+            time=clock.source,
+            support=self.resources.support,
+            disk=self.disk,
+            interval_us=raft_options.heartbeat_us,
+            process_outputs=self._process_outputs,
+        )
         self.flush_loop = FlushLoop(
             env,
             owner,
@@ -105,6 +126,8 @@ class Store:
             resources=self.resources,
             process_outputs=self._process_outputs,
             install_snapshot=self._start_install,
+            active=self.active,
+            wake_queue=self.wake_queue,
         )
         factory = ReplicaFactory(
             env=env,
@@ -150,6 +173,7 @@ class Store:
             log=log,
             options=raft_options,
             slots=self.slots,
+            active=self.active,
             capacity=self.capacity,
             flush_loop=self.flush_loop,
         )
@@ -165,6 +189,8 @@ class Store:
             FetchLocks: self._fetch_locks,
             WakeIn: self._wake_in,
             RaftReady: self.flush_loop.mark,
+            NeedsLeader: self._on_needs_leader,
+            AwaitsSupport: self.node_heartbeats.on_awaits_support,
             StartedServing: self._on_serving,
             DescriptorChanged: self._on_descriptor,
             SplitApplied: self._right_halves.on_split_applied,
@@ -196,6 +222,7 @@ class Store:
         slot = self.slots.get(range_id)
         if slot is None or slot.replica.state is None:
             return api.NotLeaseholder(range_id, ReplicaId(0))
+        self.active.asked[slot] = None
         replica = slot.replica
         if gateway is not None:
             replica.count_for_gateway(request, gateway)
@@ -236,21 +263,40 @@ class Store:
         slot.replica.step(message)
         self._process_outputs(slot)
 
+    def tick(self) -> None:
+        """Advance the timers. The heartbeats of present leases go before the ranges that wait to wake (Z1)."""
+        self.node_heartbeats.send_due()
+        self.flush_loop.tick()
+        self.wake_queue.on_tick()
+
+    def on_peer_silent(self, peer: NodeId) -> None:
+        """Let the ranges that a silent peer leads elect other leaders."""
+        self.wake_queue.sweep()
+
     def on_peer_unreachable(self, peer: NodeId) -> None:
-        """Wake the replicas that an unreachable peer leads, so that they elect another leader."""
-        for slot in self.slots.values():
-            if node_of(slot.replica.raft.leader) == peer:
-                slot.replica.wake()
-                self._process_outputs(slot)
+        """Let the ranges that a disconnected peer leads elect other leaders, and quiesce without it."""
+        self.resources.peers.disconnected.add(peer)
+        self.wake_queue.sweep()
 
     def on_peer_returned(self, peer: NodeId) -> None:
-        """Wake the leaders of a returned peer's ranges, which may have quiesced without it."""
+        """Let the leaders of a returned peer's ranges contact it, because they may have quiesced without it."""
+        now_us = self.clock.source.monotonic_us()
         self.resources.absent.discard(peer)
-        for slot in self.slots.values():
-            replica = slot.replica
-            if replica.leaseholder is not None and peer in map(node_of, replica.raft.config.members):
-                replica.wake()
-                self._process_outputs(slot)
+        self.resources.peers.disconnected.discard(peer)
+        self.resources.peers.returned_us[peer] = now_us
+        for slot in self.active.awake:
+            slot.replica.raft.retry_election(now_us)
+        self.wake_queue.sweep()
+
+    def on_peer_incarnation(self, peer: NodeId, incarnation: int) -> None:
+        """Let the ranges that a peer led elect leaders, if it has restarted."""
+        if self.resources.peers.note_incarnation(peer, incarnation, self.clock.source.monotonic_us()):
+            self.wake_queue.sweep()
+
+    def _is_down(self, peer: NodeId) -> bool:
+        if peer in self.resources.absent or peer in self.resources.peers.disconnected:
+            return True
+        return self._owner.is_silent(peer) and not self._env.transport.reachable_us(peer)
 
     def mark(self, replica: Replica) -> None:
         """Queue a replica for the flush loop, because its Raft state machine has output (a `Ready`) to process."""
@@ -331,6 +377,9 @@ class Store:
             slot.replica.on_time()
             self._process_outputs(slot)
 
+    def _on_needs_leader(self, slot: Slot, output: NeedsLeader) -> None:
+        self.wake_queue.hurry(slot)
+
     def _on_serving(self, slot: Slot, output: StartedServing) -> None:
         self._owner.on_serving(slot.replica)
 
@@ -357,11 +406,16 @@ class Store:
     # -- inspection ----------------------------------------------------------------------------------------
 
     def leaders(self) -> Iterable[Replica]:
-        """The replicas that serve as leaseholders here, in order of range id."""
+        """All replicas that serve as leaseholders here, in order of range id. Periodic work uses `active` instead."""
         for range_id in sorted(self.slots):
             replica = self.slots[range_id].replica
             if replica.leaseholder is not None and replica.leaseholder.serving:
                 yield replica
+
+    def leads_first_range(self) -> bool:
+        """Return whether this node serves range 1, whose leader does the work that the cluster needs only once."""
+        slot = self.slots.get(RangeId(1))
+        return slot is not None and slot.replica.is_serving
 
     def descriptor_of(self, range_id: RangeId) -> RangeDescriptor | None:
         """Return the descriptor that the local replica has applied."""
@@ -376,8 +430,10 @@ class Store:
     def validate(self) -> None:
         """Raise `InternalError` if an invariant does not hold."""
         for slot in self.slots.values():
-            if slot not in self.flush_loop.awake and not slot.replica.raft.quiesced:
-                raise InternalError(f"range {slot.replica.range_id} is not quiescent, but gets no Raft ticks")
+            if slot not in self.active.awake and (slot.replica.out or not slot.replica.raft.quiesced):
+                raise InternalError(
+                    f"range {slot.replica.range_id} is awake or has outputs, but gets no Raft ticks"
+                )
             if slot.installing is None:
                 slot.replica.validate()
         spans = sorted((descriptor.start, descriptor.end) for descriptor in self.descriptors())

@@ -14,7 +14,7 @@ from txndb.raft.types import Config, HardState, Options
 from txndb.ranges.leaseholder import Matcher
 from txndb.ranges.replica import NodeResources, Replica
 from txndb.ranges.state import RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, RangeState
-from txndb.resources.limits import BULK_US, DEFERRED_BYTES_MAX, GATHER_US
+from txndb.resources.limits import BULK_US, DEFERRED_BYTES_MAX, ELECTION_DOUBLINGS_MAX, GATHER_US
 from txndb.storage.raftlog import RaftLog
 
 
@@ -40,6 +40,10 @@ class ReplicaFactory:
         self._compile_program = compile_program
         self._new_replica = new_replica
 
+    def forget(self, range_id: RangeId) -> None:
+        """Drop what the node's replicas share about a range whose replica is destroyed."""
+        self._resources.support.forget(range_id)
+
     def build(self, range_id: RangeId, replica_id: ReplicaId, state: RangeState | None) -> Slot:
         """Build a replica, which is uninitialized if `state` is None."""
         log = self._log.replica(range_id, replica_id)
@@ -63,6 +67,8 @@ class ReplicaFactory:
                 bulk_us=BULK_US,
                 commit_notice_us=self._options.heartbeat_us,
                 deferred_bytes_max=DEFERRED_BYTES_MAX,
+                group=range_id,
+                doublings_max=ELECTION_DOUBLINGS_MAX,
             ),
             log=log,
             hard_state=HardState(term, ReplicaId(vote), commit),
@@ -72,6 +78,7 @@ class ReplicaFactory:
             randrange=self._env.rand.randrange,
             newborn=newborn,
             uninitialized=state is None and log.truncation_known,
+            support=self._resources.support,
         )
         replica = self._new_replica(
             self._resources,

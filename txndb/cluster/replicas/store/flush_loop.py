@@ -21,14 +21,16 @@ from typing import Final
 from txndb.clock import Clock
 from txndb.cluster.environment import Environment
 from txndb.cluster.replicas.recorder import Recorder
+from txndb.cluster.replicas.store.active_ranges import ActiveRanges
 from txndb.cluster.replicas.store.disk_watch import WatchedIo
 from txndb.cluster.replicas.store.owner import StoreNode
 from txndb.cluster.replicas.store.slots import Slot
+from txndb.cluster.replicas.store.wake_queue import WakeQueue
 from txndb.cluster.wire.messages import RaftEnvelope
 from txndb.errors import CorruptionError, StoreError
 from txndb.primitives.histogram import Histogram
 from txndb.raft import quorum
-from txndb.raft.types import NEVER_US, Entry, Message, Ready, Snapshot, SoftState
+from txndb.raft.types import NEVER_US, Entry, Message, Ready, Role, Snapshot, SoftState
 from txndb.ranges.descriptor import node_of
 from txndb.ranges.outputs import RaftReady
 from txndb.ranges.replica import NodeResources
@@ -52,6 +54,8 @@ class FlushLoop:
         resources: NodeResources,
         process_outputs: Callable[[Slot], None],
         install_snapshot: Callable[[Slot, Ready, Snapshot], None],
+        active: ActiveRanges,
+        wake_queue: WakeQueue,
     ) -> None:
         """`install_snapshot` takes over each Ready that has a snapshot, and later passes it to `finish`."""
         self._env = env
@@ -62,12 +66,13 @@ class FlushLoop:
         self._clock = clock
         self._process_outputs = process_outputs
         self._install_snapshot = install_snapshot
+        self._wake_queue = wake_queue
         self._loop = asyncio.get_running_loop()
         self.recorder: Recorder | None = None
         self.is_closed = False
 
-        self.awake: dict[Slot, None] = {}
-        """Contains at least the replicas that are not quiescent. Only these are ticked."""
+        self._active = active
+        self.awake = active.awake
         self._bulk_timer: asyncio.Handle | None = None
         self._marked: list[Slot] = []
         self._pump_due = False
@@ -88,6 +93,7 @@ class FlushLoop:
     def add(self, slot: Slot) -> None:
         """Start driving a new replica."""
         self.awake[slot] = None
+        self._wake_queue.add(slot)
         if slot.replica.raft.has_ready():
             self.mark(slot)
 
@@ -114,12 +120,14 @@ class FlushLoop:
         for slot in list(self.awake):
             raft = slot.replica.raft
             if raft.quiesced or slot.gone:
-                del self.awake[slot]
+                self._active.on_quiesced(slot)
                 continue
             for silent in raft.silent(now_us):
                 reachable_us = self._env.transport.reachable_us(node_of(silent))
                 raft.excuse(silent, now_us, reachable_us, self._patience_us(slot))
-            slot.replica.tick(now_us)
+            is_election_due = raft.role is not Role.LEADER and raft.deadline_us <= now_us
+            if not is_election_due or self._wake_queue.admit(slot, now_us):
+                slot.replica.tick(now_us)
             if raft.is_transferring and (slot.outstanding is not None or self._held is not None):
                 self._send(slot, raft.take_transfer_messages())
                 self._owner.send_queued()

@@ -53,7 +53,10 @@ class Lifecycle:
         self._process_outputs = process_outputs
 
     def load(self) -> None:
-        """Open the replicas on disk. The log and the engine must have been reconciled (rules P3–P5)."""
+        """Open the replicas on disk. The log and the engine must have been reconciled (rules P3–P5).
+
+        They rest until they hear a leader, or the wake queue gives them their turn (Z1).
+        """
         start, end = keys.range_ids_span()
         range_ids: dict[RangeId, None] = {}
         for key, _ in self._engine.iterate(start, end):
@@ -71,6 +74,8 @@ class Lifecycle:
         for known_range, known_replica in self._log.replicas():
             if known_range not in self._table.slots:
                 self.open_replica(RangeId(known_range), ReplicaId(known_replica), None)
+        for slot in self._table.slots.values():
+            slot.replica.raft.rest()
 
     def open_replica(self, range_id: RangeId, replica_id: ReplicaId, state: RangeState | None) -> Slot:
         """Add a replica to the store and start it. It is uninitialized if `state` is None."""
@@ -146,6 +151,7 @@ class Lifecycle:
         self._table.being_destroyed[replica.range_id] = claims
         slot.gone = True
         slot.end_snapshot()
+        self._factory.forget(replica.range_id)
         replica.discard_state()
         self._process_outputs(slot)
         return self._owner.spawn(self._finish_destroy(replica), f"destroy r{replica.range_id}")

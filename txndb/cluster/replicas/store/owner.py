@@ -26,6 +26,9 @@ class StoreNode(Protocol):
     def send_queued(self) -> None:
         """Send the queued items now, rather than in the next turn of the loop."""
 
+    def is_silent(self, peer: NodeId) -> bool:
+        """Return whether a peer has a route, but has stopped answering."""
+
     def answer_remote(self, handle: RemoteHandle, response: api.Response) -> None:
         """Answer a peer's request."""
 

@@ -104,6 +104,7 @@ class RightHalves:
         # last flush go unanswered: its successor does not know of them, and might vote differently in the same term.
         if placeholder is not None:
             placeholder.gone = True
+            placeholder.replica.raft.rest()  # Its successor is not covered (Z2).
         slot = self._lifecycle.open_replica(right.range_id, state.replica_id, state)
         if handover is not None:
             slot.replica.handover = handover
