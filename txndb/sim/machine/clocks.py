@@ -23,7 +23,7 @@ import msgspec
 from txndb.clock import TimeSource
 from txndb.clock.source import ErrorSource
 from txndb.resources.limits import BOUND_WINDOW_US
-from txndb.sim.machine.loop import VirtualLoop
+from txndb.sim.machine.loop import Processor, VirtualLoop
 
 EPOCH_US: Final = 1_700_000_000_000_000
 """The Unix time, in microseconds, that a perfect wall clock shows when the simulation starts."""
@@ -73,6 +73,8 @@ class SimClock(TimeSource):
         self._pinned: tuple[int, int] | None = None
         self.work_us = options.work_us
         self._worked_us = 0
+        self.processor: Processor | None = None
+        """The processor of the machine's process, if that is metered."""
 
     def wall_us(self) -> int:
         now = self._loop.now_us
@@ -89,6 +91,9 @@ class SimClock(TimeSource):
     def thread_us(self) -> int:
         self._worked_us += self.work_us
         return self._worked_us
+
+    def processor_us(self) -> int:
+        return super().processor_us() if self.processor is None else self.processor.used_us
 
     def leave_host(self) -> None:
         self._shares_host = False

@@ -293,6 +293,8 @@ class SimHost:
         """Whether the disk holds corrupt data, which may make the node stop."""
         self.damage = ""
         """Describes damage to the machine's data that must make the node's next start fail. Empty if there is none."""
+        self.callback_us = 0
+        """What each callback costs this machine's processes, or 0 if their work takes no virtual time."""
         self.copies = 0
         self.moves = 0
         """The number of times that the data directory was moved to another host."""
@@ -324,7 +326,16 @@ class SimHost:
         self.note(f"boots ({self.boots})")
         incarnation = self.incarnation = Incarnation(self.shared.loop, f"n{self.machine}.{self.boots}")
         env = self.env = SimEnvironment(self, incarnation, self.boots)
+        if self.callback_us:
+            self.meter(self.callback_us)
         incarnation.call_soon(lambda: incarnation.spawn(self._run(env)))
+
+    def meter(self, callback_us: int) -> None:
+        """Let the work of the running process and of all later ones take virtual time (`Incarnation.meter`)."""
+        assert self.incarnation is not None
+        self.callback_us = callback_us
+        self.incarnation.meter(callback_us)
+        self.clock.processor = self.incarnation.processor
 
     def kill(self) -> None:
         """Kill the process, like `kill -9`. The page cache survives."""

@@ -12,8 +12,8 @@ Invariants:
 1. Virtual time never goes back, and never moves while a callback is ready.
 2. After `Incarnation.kill`, no callback, timer or task step of that process runs, not even a `finally` block. To ensure
    this, its unfinished tasks are kept in the loop's `graveyard` list until `dispose`.
-3. Callbacks of a paused process run after `resume`, and those of a starved one as its quota allows, in the order in
-   which they became due.
+3. Callbacks of a paused process run after `resume`, those of a starved one as its quota allows, and those of a metered
+   one when the time charged for its earlier work has passed. All run in the order in which they became due.
 4. An exception from a callback propagates out of `run_until_us`, and so fails the simulation.
 5. At most `callbacks_at_once_max` callbacks run at one instant. More are reported as a livelock.
 
@@ -47,6 +47,7 @@ _RUNNING = 0
 _PAUSED = 1
 _DEAD = 2
 _STARVED = 3
+_METERED = 4
 _QUOTA_PERIOD_US: Final = 100_000
 
 
@@ -80,6 +81,8 @@ class Incarnation:
         """The periods at whose end a starved process had work waiting."""
         self.context = Context()
         self.context.run(INCARNATION.set, self)
+        self.processor: Processor | None = None
+        """The processor of a metered process. Without one, work takes no virtual time."""
 
     @property
     def alive(self) -> bool:
@@ -115,6 +118,8 @@ class Incarnation:
             self.tasks
         )  # do this first: a deferred callback may hold a task's only reference
         self.deferred.clear()
+        if self.processor is not None:
+            self.processor.waiting.clear()
         self.loop.graveyard_of.append(self)
         watchers = self.on_death
         self.on_death = {}
@@ -123,21 +128,28 @@ class Incarnation:
 
     def pause(self) -> None:
         """Stop the process as SIGSTOP does."""
-        if self.state == _RUNNING:
+        if self.state in (_RUNNING, _METERED):
             self.state = _PAUSED
 
     def resume(self) -> None:
         """Resume a paused process. The callbacks that became due meanwhile run first, in order."""
         if self.state == _PAUSED:
-            self.state = _RUNNING
+            self.state = _RUNNING if self.processor is None else _METERED
             self.loop.requeue(self.deferred)
             self.deferred.clear()
+
+    def meter(self, callback_us: int) -> None:
+        """Let each callback of this running process cost `callback_us` from now on, plus what it charges itself."""
+        assert self.state == _RUNNING, "only a running process can be metered, and only once"
+        self.state = _METERED
+        self.processor = Processor(self, callback_us)
 
     def starve(self, share: float, callback_us: int) -> None:
         """Give the process only this share of a core from now on, as a CPU quota of Linux does.
 
         Each callback is taken to cost `callback_us`. Once the quota is used up, the process waits for the next period.
         """
+        assert self.processor is None, "a metered process cannot also be starved"
         if self.state != _DEAD:
             self.state = _STARVED
             self.quota_periods += 1
@@ -167,6 +179,55 @@ class _Handle(msgspec.Struct, eq=False):
     def cancelled(self) -> bool:
         """Whether it was cancelled."""
         return self.callback is None
+
+
+class Processor:
+    """The single core of a metered process, which runs no callback until its earlier ones have had their time.
+
+    A callback takes effect at the instant at which it begins, and its cost delays those that follow.
+    """
+
+    def __init__(self, incarnation: Incarnation, callback_us: int) -> None:
+        self.waiting: deque[_Handle] = deque()
+        self.used_us = 0
+        self._loop = incarnation.loop
+        self._context = (
+            incarnation.context.copy()
+        )  # A context cannot be entered twice, so this one is not shared.
+        self._callback_us = callback_us
+        self._busy_until_us = 0
+        self._timer: _Handle | None = None
+        """The timer that runs the first waiting callback. It is set whenever one waits."""
+
+    def charge(self, cost_us: int) -> None:
+        """Add to the cost of the running callback."""
+        self.used_us += cost_us
+        self._busy_until_us = max(self._busy_until_us, self._loop.now_us) + cost_us
+
+    def admit(self, handle: _Handle) -> bool:
+        """Return whether a callback that is due may run now. If not, keep it until its turn."""
+        if handle is self._timer:
+            return True
+        if self._timer is None:
+            if self._busy_until_us <= self._loop.now_us:
+                self.charge(self._callback_us)
+                return True
+            self._set_timer()
+        self.waiting.append(handle)
+        return False
+
+    def _set_timer(self) -> None:
+        self._timer = self._loop.call_at_us(self._busy_until_us, self._run_first, context=self._context)
+
+    def _run_first(self) -> None:
+        handle = self.waiting.popleft()
+        if handle.callback is not None:
+            self.charge(self._callback_us)
+            handle.context.run(handle.callback, *handle.args)
+        del handle  # A task's traceback may hold this frame, as it may that of the main loop.
+        self._timer = None
+        if self.waiting:
+            self._set_timer()
 
 
 class VirtualLoop(base_events.BaseEventLoop):
@@ -371,11 +432,14 @@ class VirtualLoop(base_events.BaseEventLoop):
                 context = handle.context
                 incarnation = context.get(get_incarnation)
                 if incarnation is not None and incarnation.state:
-                    if incarnation.state != _STARVED or not incarnation.quota_left:
+                    if incarnation.state == _STARVED and incarnation.quota_left:
+                        incarnation.quota_left -= 1
+                    elif incarnation.state != _METERED:
                         if incarnation.state != _DEAD:
                             incarnation.deferred.append(handle)
                         continue
-                    incarnation.quota_left -= 1
+                    elif not incarnation.processor.admit(handle):
+                        continue
                 ran += 1
                 try:
                     context.run(callback, *handle.args)
