@@ -15,7 +15,15 @@ from txndb.console.timeline import timeline_page
 from txndb.errors import ProtocolError
 from txndb.sim import replay as replays
 from txndb.sim.canaries import must_be_known
-from txndb.sim.options import FAULTS, NODES_MAX, NODES_MIN, SQL_WORKLOADS, WORKLOADS, WorldOptions
+from txndb.sim.options import (
+    FAULTS,
+    NODES_MAX,
+    NODES_MIN,
+    SQL_WORKLOADS,
+    WORKLOADS,
+    WorldOptions,
+    allows_many_ranges,
+)
 from txndb.sim.recording import recorded
 from txndb.sim.run import NODE_PARTS, Request, commit, replay_of, run_options, run_seeds, shrunk
 from txndb.sim.totals import Totals, by_name
@@ -89,6 +97,11 @@ periods_option = click.option(
     help="Begin with counters near their limits, in all runs or none. By default the seed chooses.",
 )
 @click.option(
+    "--many-ranges/--few-ranges",
+    default=None,
+    help="Give three slow nodes hundreds of ranges, in all runs or none. By default the seed chooses.",
+)
+@click.option(
     "--canary",
     multiple=True,
     metavar="RULE",
@@ -139,6 +152,7 @@ def command(
     operations: int = 0,
     real_periods: bool | None = None,
     aged: bool | None = None,
+    many_ranges: bool | None = None,
 ) -> None:
     """Run the whole cluster in one process under virtual time and injected faults; any run repeats from its seed."""
     request = Request(
@@ -152,7 +166,17 @@ def command(
         operations=operations,
         real_periods=real_periods,
         is_aged=aged,
+        many_ranges=many_ranges,
     )
+    if many_ranges and not allows_many_ranges(
+        nodes=request.nodes, workload=request.workload, colocates=colocate, real_periods=real_periods
+    ):
+        raise click.UsageError(
+            f"--many-ranges needs {NODES_MIN} nodes and one of the workloads {', '.join(WORKLOADS)}. It cannot be "
+            "combined with --colocate or --short-periods."
+        )
+    if replay and many_ranges is not None:
+        raise click.UsageError("A replay file has its own number of ranges: edit the file instead.")
     page = Path(trace) if trace and trace != "-" else None
     if page and seeds:
         raise click.UsageError("--trace FILE records a single run: give --seed or --replay.")

@@ -28,6 +28,7 @@ from txndb.sim.machine.network import NetworkOptions
 from txndb.sim.seeds import derive
 from txndb.sim.world_options import CLOCK_BEYOND as CLOCK_BEYOND
 from txndb.sim.world_options import Fault as Fault
+from txndb.sim.world_options import ManyRangesOptions as ManyRangesOptions
 from txndb.sim.world_options import WorldOptions as WorldOptions
 from txndb.sim.world_options import calm as calm
 
@@ -257,6 +258,15 @@ AGED_SHARE: Final = 0.2
 WIRE_SHARE: Final = 0.85
 POSTGRES_18_SHARE: Final = 0.25
 REAL_PERIODS_SHARE: Final = 0.04
+MANY_RANGES_SHARE: Final = 0.03
+MANY_RANGES_COUNTS: Final = (250, 300, 400)
+MANY_RANGES_CAPACITY: Final = 75
+MANY_RANGES_FAULTS: Final = frozenset(
+    {"kill", "kill_leader", "power", "pause", "pause_leader", "rolling", "blackout"}
+    | {"isolate", "isolate_busiest", "halves", "one_way", "reset"}
+)
+"""The faults that a run with many ranges keeps. They wake ranges, and need no replica to be rebuilt."""
+_MANY_RANGES_STREAM: Final = "options/many ranges"
 _PERIODS_STREAM: Final = "options/periods"
 _RARE_STREAM: Final = "options/rare"
 LONG_FAULTS: Final = frozenset(
@@ -292,14 +302,17 @@ def draw_options(
     operations: int = 0,
     real_periods: bool | None = None,
     is_aged: bool | None = None,
+    many_ranges: bool | None = None,
 ) -> WorldOptions:
     """Return the options of a run, chosen at random from `seed`.
 
     An argument that is not empty or zero overrides the random choice, without shifting the other random choices. `sql`
     means that the run uses the real SQL database, `rare` allows `RARE_FAULTS`, and `colocates` forces `COLOCATE` and
-    `REFERENCE`. `real_periods` and `is_aged` are drawn if they are None. Optional features use separate random
-    generators, so that adding one does not change the other options of a seed.
+    `REFERENCE`. `real_periods`, `is_aged` and `many_ranges` are drawn if they are None. Optional features use separate
+    random generators, so that adding one does not change the other options of a seed.
     """
+    if not allows_many_ranges(nodes=nodes, workload=workload, colocates=colocates, real_periods=real_periods):
+        many_ranges = False
     rng = derive(seed, "options")
     drawn_nodes = rng.choice((3, 3, 4, 5, 5, 6, 7))
     drawn_workload = rng.choice(WORKLOADS)
@@ -358,6 +371,7 @@ def draw_options(
         overrides={
             _RARE_STREAM: rare,
             _PERIODS_STREAM: real_periods,
+            _MANY_RANGES_STREAM: many_ranges,
             COLOCATE: colocates or None,
             REFERENCE: colocates or None,
         },
@@ -365,6 +379,11 @@ def draw_options(
     for feature in _FEATURES:
         options = feature.apply(options, request)
     return options
+
+
+def allows_many_ranges(*, nodes: int, workload: str, colocates: bool, real_periods: bool | None) -> bool:
+    """Return whether a run with these arguments of `draw_options` can have many ranges."""
+    return nodes <= NODES_MIN and workload in ("", *WORKLOADS) and not colocates and real_periods is not False
 
 
 # --- the choices that every run makes
@@ -667,6 +686,38 @@ def _suit_application(options: WorldOptions, rng: Random, request: Request) -> W
     )
 
 
+def _use_many_ranges(options: WorldOptions, rng: Random, request: Request) -> WorldOptions:
+    """Give three nodes hundreds of ranges and slow processors, and leave out whatever else would keep them busy."""
+    events = rng.sample(("scan", "restart"), 2)
+    if rng.random() < 0.4:
+        events.append("restart_all")
+    return WorldOptions(
+        seed=options.seed,
+        workload=options.workload if options.workload in WORKLOADS else rng.choice(WORKLOADS),
+        nodes=NODES_MIN,
+        seconds=options.seconds,
+        clients=3,
+        client_timeout_us=options.client_timeout_us,
+        think_us=400_000,
+        fault_kinds=tuple(kind for kind in options.fault_kinds if kind in MANY_RANGES_FAULTS),
+        fault_every_us=UNDISTURBED_EVERY_US,
+        fault_lasts_us=options.fault_lasts_us,
+        network=NetworkOptions(latency_mean_us=calm(options).latency_mean_us),
+        clock=ClockOptions(),
+        io=IoOptions(),
+        engine_flush_bytes=options.engine_flush_bytes,
+        canaries=options.canaries,
+        raft=RaftOptions(reserve_bytes=options.raft.reserve_bytes),
+        operations=options.operations,
+        wire_share=options.wire_share,
+        real_periods=True,
+        stresses=(),
+        lasting="",
+        is_aged=options.is_aged,
+        many_ranges=ManyRangesOptions(rng.choice(MANY_RANGES_COUNTS), MANY_RANGES_CAPACITY, tuple(events)),
+    )
+
+
 _FEATURES: Final = (
     Feature("options/churn", None, _add_churn, CHURN),
     Feature("options/feed", 0.15, _add_feed, DATABASE, needs_real_time=True),
@@ -761,7 +812,7 @@ _FEATURES: Final = (
     Feature(REELECTIONS, REELECTIONS_SHARE, with_fault(REELECTIONS, weight=1), "net", always_for=PARENTS),
     # This row shares the stream of the one before, and its share of 1 skips the number that selected that one.
     Feature(REELECTIONS, 1.0, _add_lock_races, "net", only_if=lambda options: options.workload == PARENTS),
-    # The last two rows undo some of the earlier changes.
+    # The last three rows undo some of the earlier changes.
     Feature(_PERIODS_STREAM, REAL_PERIODS_SHARE, _use_real_periods),
     Feature(
         "options/application",
@@ -769,5 +820,6 @@ _FEATURES: Final = (
         _suit_application,
         only_if=lambda options: options.workload == APPLICATION,
     ),
+    Feature(_MANY_RANGES_STREAM, MANY_RANGES_SHARE, _use_many_ranges, "crash"),
 )
 """The optional features of a run. Each row sees the options that the earlier ones have left, so the order matters."""

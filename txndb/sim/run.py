@@ -47,6 +47,7 @@ class Request(msgspec.Struct, frozen=True):
     operations: int = 0
     real_periods: bool | None = None
     is_aged: bool | None = None
+    many_ranges: bool | None = None
 
     def options(self, seed: int) -> WorldOptions:
         return draw_options(
@@ -61,6 +62,7 @@ class Request(msgspec.Struct, frozen=True):
             operations=self.operations,
             real_periods=self.real_periods,
             is_aged=self.is_aged,
+            many_ranges=self.many_ranges,
         )
 
     def replay_line(self, seed: int) -> str:
@@ -78,6 +80,8 @@ class Request(msgspec.Struct, frozen=True):
             line += " --real-periods" if self.real_periods else " --short-periods"
         if self.is_aged is not None:
             line += " --aged" if self.is_aged else " --young"
+        if self.many_ranges is not None:
+            line += " --many-ranges" if self.many_ranges else " --few-ranges"
         for canary in self.canaries:
             line += f" --canary {canary}"
         if self.parts != NODE_PARTS:

@@ -2,6 +2,7 @@
 
 A run has these phases, as in TigerBeetle's VOPR and FoundationDB's simulator:
 1. *boot*: the nodes start and join, without faults, and the workload creates its tables.
+   In some runs, nodes with *many ranges* are then scanned and restarted (`txndb.sim.many_ranges`).
 2. *safety*: clients work while the nemesis injects faults. No invariant may be violated. It alternates with *calm*
    intervals, in which the faults are repaired and the clients work at full speed.
 3. *heal*: the faults end, and within `PROGRESS_US` every client must complete an operation.
@@ -29,6 +30,7 @@ import time
 import traceback
 from collections import Counter
 from collections.abc import Callable, Coroutine
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final
 
@@ -51,6 +53,7 @@ from txndb.sim.machine.host import Core, Machinery, Parts, SimHost
 from txndb.sim.machine.loop import Incarnation, ProcessEnded, VirtualLoop, stack_of
 from txndb.sim.machine.network import Network
 from txndb.sim.machine.process import NodeCore
+from txndb.sim.many_ranges import ManyRanges
 from txndb.sim.nemesis import Nemesis
 from txndb.sim.nemesis.scene import Scene
 from txndb.sim.operators.churn import Churn
@@ -65,6 +68,7 @@ from txndb.sim.traffic import Traffic
 from txndb.sim.versions import all_use, version_ahead
 from txndb.sim.watchers.placement import false_suspicion, misplaced
 from txndb.sim.watchers.promises import Promises
+from txndb.sim.work_costs import charging
 from txndb.workloads import MAKERS, Workload
 from txndb.workloads.orderedids import OrderedIds
 from txndb.workloads.snapshots import use_postgres18
@@ -174,6 +178,12 @@ class World:
             options,
         )
         self.churn = Churn(self.hosts, self._schedules[2], self.trace, self._add_host)
+        self._many_ranges: ManyRanges | None = None
+        if options.many_ranges is not None:
+            rng = derive(options.seed, "many ranges")
+            self._many_ranges = ManyRanges(
+                scene.with_rng(rng), options.many_ranges, self.loop.problems.append
+            )
         self._raft_watch = RaftWatch()
         self.phase = "boot"
         self._tasks: list[asyncio.Task[None]] = []
@@ -240,6 +250,7 @@ class World:
             with (
                 without(self.options.canaries),
                 scaled(self.options.seed, self.options.stresses),
+                charging(self._many_ranges.costs) if self._many_ranges else nullcontext(),
                 reporting_logged_errors(self.hosts, self.loop.problems.append),
             ):
                 self._drive(self._run_phases())
@@ -351,10 +362,16 @@ class World:
         await self._boot()
         for number in range(options.clients):
             self._traffic.add(self._client(number))
+        if self._many_ranges is not None:
+            self._enter("many ranges")
+            await self._many_ranges.run_events()
+            self._look()
         await self._alternate_faults_and_calm()
         if options.long_fault:
             await self._hold_long_fault()
         await self._end_faults("heal")
+        if self._many_ranges is not None:
+            await self._many_ranges.require_service("the end of the faults")
         await self._require_progress()
         self._traffic.stop()
         tasks = self._traffic.tasks
@@ -423,6 +440,8 @@ class World:
         await self.workload.set_up(client)
         await self.operator.set_up(client)
         client.close()
+        if self._many_ranges is not None:
+            await self._many_ranges.set_up()
 
     async def _alternate_faults_and_calm(self) -> None:
         """Inject faults for `seconds` in all. In the calm intervals around them, the operator's actions can finish."""

@@ -39,6 +39,16 @@ class Fault(msgspec.Struct, frozen=True, array_like=True):
     number: int
 
 
+class ManyRangesOptions(msgspec.Struct, frozen=True):
+    """The options of a run whose nodes have more ranges than they can keep awake (`txndb.sim.many_ranges`)."""
+
+    range_count: int
+    capacity: int
+    """The number of awake ranges whose heartbeats take all of a node's processor time."""
+    events: tuple[str, ...]
+    """What happens before the random faults begin, in order: any of `scan`, `restart` and `restart_all`."""
+
+
 class WorldOptions(msgspec.Struct, frozen=True):
     """All options of one simulated run, whether derived from the seed or given on the command line."""
 
@@ -111,6 +121,7 @@ class WorldOptions(msgspec.Struct, frozen=True):
     """The lasting fault with which the run ends, "" for none, or None to draw it."""
     is_aged: bool = False
     """Whether a cluster of the newest version begins with its counters near their limits."""
+    many_ranges: ManyRangesOptions | None = None
 
     @property
     def has_faults(self) -> bool:
