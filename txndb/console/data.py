@@ -114,11 +114,12 @@ class DataPages:
         self._reader = reader
 
     async def _ranges(self) -> list[_Range]:
-        """Return all ranges in key order, without waking quiesced ranges."""
+        """Return all ranges in key order, with their leaders' reports, without waking quiesced ranges."""
+        led = (one for part in await collect_inventories(self._node) for one in part.held if one.leads)
+        return self._known_ranges({one.range_id: one for one in sorted(led, key=lambda one: one.term)})
+
+    def _known_ranges(self, leaders: dict[RangeId, ReplicaReport]) -> list[_Range]:
         node = self._node
-        leaders = dict[RangeId, ReplicaReport]()
-        led = (one for part in await collect_inventories(node) for one in part.held if one.leads)
-        leaders.update((one.range_id, one) for one in sorted(led, key=lambda one: one.term))
         descriptors = node.cache.descriptors()
         cached = {(one.range_id, one.generation) for one in descriptors}
         reported = (one.descriptor for one in leaders.values() if one.descriptor is not None)
@@ -132,7 +133,7 @@ class DataPages:
         catalog = await self._reader.catalog()
         statistics = self._node.sql.services.statistics.cache
         stored = stored_tables(catalog)
-        ranges = await self._ranges()
+        ranges = self._known_ranges({})
         sizes = await self._reader.sizes()
         tables = [
             _Table(one, statistics.summary(one.id).rows, sizes.get(one.id), _ranges_of_table(ranges, one))

@@ -1,22 +1,13 @@
-"""Idle ranges quiesce and give up their lease. A request or the loss of the leader wakes them (rule L3)."""
+"""Idle ranges quiesce, and keep their leases through node heartbeats (rule Z2). A write or a lost leader wakes them."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.support.cluster.lease_world import LeaseWorld
-from txndb.primitives.ids import RangeId
+from tests.support.cluster.lease_world import TABLES_RANGE, LeaseWorld
 from txndb.raft.core import Raft
+from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.sim.run import Request, run_seed
-
-
-@pytest.fixture(autouse=True)
-def quiesce_quickly(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make idle ranges stop their Raft heartbeats (quiesce) after only six ticks.
-
-    That is less than the interval between garbage collections, which would otherwise keep the ranges awake.
-    """
-    monkeypatch.setattr("txndb.ranges.replica.QUIESCE_TICKS", 6)
 
 
 def quiesced_flags(world: LeaseWorld, number: int) -> list[bool]:
@@ -27,8 +18,8 @@ def leader_of_range_1(world: LeaseWorld) -> int:
     return next(n for n in (1, 2, 3) if any(r.range_id == 1 for r in world.node(n).store.leaders()))
 
 
-def idle_world() -> LeaseWorld:
-    world = LeaseWorld()
+def idle_world(version=BINARY_VERSION) -> LeaseWorld:
+    world = LeaseWorld(binary_version=version)
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)", "INSERT INTO t VALUES (1, 1)")
     for _ in range(600):  # Ranges quiesce only after catalog lease renewals stop.
         if all(all(quiesced_flags(world, n)) for n in (1, 2, 3)):
@@ -37,23 +28,88 @@ def idle_world() -> LeaseWorld:
     raise AssertionError("the ranges did not quiesce")
 
 
-def test_l3_quiesced_range_has_no_lease_until_it_contacts_a_quorum() -> None:
+def table_replicas(world):
+    return [world.node(number).store.slots[TABLES_RANGE].replica for number in (1, 2, 3)]
+
+
+def table_leader(world):
+    return next(number for number, replica in enumerate(table_replicas(world), 1) if replica.is_serving)
+
+
+@pytest.fixture
+def wakings(monkeypatch):
+    """The replicas of the table's range that have woken."""
+    wake, woken = Raft._wake, []
+
+    def note(raft):
+        if raft.options.group == TABLES_RANGE:
+            woken.append(raft.id)
+        wake(raft)
+
+    monkeypatch.setattr(Raft, "_wake", note)
+    return woken
+
+
+@pytest.fixture
+def quiet_world(monkeypatch):
+    """An idle cluster whose garbage collection wakes no range."""
+    monkeypatch.setattr("txndb.cluster.housekeeping.background.BackgroundTasks._collect", lambda self: None)
     world = idle_world()
-    leader = leader_of_range_1(world)
-    raft = world.node(leader).store.slots[RangeId(1)].replica.raft
-    assert raft.lease_until_us == 0
-    world.isolate(leader)  # The leader must not serve until it hears from a quorum.
-    replica = world.node(leader).store.slots[RangeId(1)].replica
+    world.wait(5)
+    return world
+
+
+@pytest.mark.parametrize("gateway", [1, 2, 3])
+def test_z2_reads_and_locks_wake_no_range(quiet_world, wakings, gateway):
+    for _ in range(5):
+        assert quiet_world.at(gateway, "SELECT v FROM t") == [(1,)]
+        quiet_world.at(gateway, "BEGIN", "SELECT FROM t WHERE k = 1 FOR UPDATE", "ROLLBACK")
+        quiet_world.wait(1.5)
+    assert wakings == []
+
+
+def test_z2_isolated_quiescent_leader_loses_its_lease_and_steps_down(quiet_world):
+    leader = table_leader(quiet_world)
+    replica = table_replicas(quiet_world)[leader - 1]
+    quiet_world.at(leader, "TABLE t")
+    assert replica.raft.quiesced and replica.lease_valid()
+    quiet_world.isolate(leader)
+    other = 1 + leader % 3
+    quiet_world.at(other, "UPDATE t SET v = 2")
     assert not replica.lease_valid()
-    assert raft.lease_until_us == 0
-    world.rejoin(leader)
-    assert world.at(leader, "SELECT v FROM t") == [(1,)]
+    quiet_world.node(leader).store.process_outputs(replica)
+    quiet_world.rejoin(leader)
+    assert quiet_world.at(leader, "SELECT v FROM t") == [(2,)]
 
 
-def test_idle_cluster_quiesces_and_a_statement_wakes_it() -> None:
-    world = idle_world()
+def test_z2_restarted_follower_is_covered_again(quiet_world, wakings):
+    leader = table_leader(quiet_world)
+    restarted, lost = (number for number in (1, 2, 3) if number != leader)
+    quiet_world.hosts[restarted - 1].kill()
+    quiet_world.restart(restarted)
+    quiet_world.wait(5)
+    quiet_world.hosts[lost - 1].kill()
+    quiet_world.wait(5)
+    wakings.clear()
+    assert quiet_world.at(leader, "SELECT v FROM t") == [(1,)]
+    assert wakings == []
+
+
+def test_read_wakes_a_quiescent_range_below_cluster_version_22(wakings, monkeypatch):
+    monkeypatch.setattr("txndb.cluster.housekeeping.background.BackgroundTasks._collect", lambda self: None)
+    world = idle_world(Since.NODE_HEARTBEATS - 1)
+    world.wait(1)
+    wakings.clear()
     assert world.at(2, "SELECT v FROM t") == [(1,)]
-    assert not all(quiesced_flags(world, leader_of_range_1(world)))
+    assert wakings and not any(world.node(number).store.resources.support.supports for number in (1, 2, 3))
+
+
+def test_ranges_of_a_single_node_quiesce():
+    world = LeaseWorld(started=1)
+    world.at(1, "CREATE TABLE t (k int PRIMARY KEY)", "INSERT INTO t VALUES (1)")
+    world.wait(0.6)
+    assert world.node(1).store.slots[TABLES_RANGE].replica.raft.quiesced
+    assert world.at(1, "INSERT INTO t VALUES (2)", "SELECT count(*) FROM t") == [(2,)]
 
 
 def test_write_succeeds_after_the_leader_of_a_quiesced_range_is_killed() -> None:
@@ -84,7 +140,7 @@ def test_write_succeeds_after_the_leader_of_a_quiesced_range_is_isolated() -> No
 
 @pytest.mark.breadth(reason="It repeats the gate's simulations with another setting.")
 def test_simulation_passes_when_ranges_quiesce_after_one_tick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("txndb.ranges.replica.QUIESCE_TICKS", 1)
+    monkeypatch.setattr("txndb.ranges.replica.QUIESCE_US", 0)
     quiesce, quiesced = Raft.quiesce, []
 
     def note(raft: Raft, *args: object) -> object:

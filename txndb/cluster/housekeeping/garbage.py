@@ -57,6 +57,8 @@ BATCH_TIMEOUT_S: Final = 10.0
 """How long to wait for a batch to apply. After that, its leader has lost the lease or has no quorum."""
 METADATA_TIMEOUT_S: Final = 2.0
 """The timeout for reading or changing protected timestamps, and for reading retired spans."""
+RANGES_PER_STEP: Final = 100
+"""A round also pauses after it has looked at this many ranges."""
 ROWS_MAX: Final = 1_000
 """The most removals in one batch."""
 EXAMINED_MAX: Final = 4_096
@@ -110,13 +112,15 @@ class GarbageCollector:
         self._running = True
         try:
             await self._protect_snapshots()
-            if not list(self._node.store.leaders()):
+            if not any(self._node.store.leaders()):
                 return
             self._protected_timestamps_read_us = self._node.clock.time.now_us()
             self._protected_timestamps = await self._read_protected_timestamps()
             await self._delete_expired_protections()
             retired = await self._read_retired()
-            for replica in list(self._node.store.leaders()):
+            for count, replica in enumerate(list(self._node.store.leaders()), 1):
+                if not count % RANGES_PER_STEP:
+                    await asyncio.sleep(PAUSE_S)
                 for span in retired:
                     await self._clear(replica, span)
                 for make_command in (self._versions, self._outcomes):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterator
 from typing import Final
 
@@ -32,6 +33,7 @@ from txndb.ranges.replica import Replica
 from txndb.releases.versions import Since
 
 MEMBERS_PER_SKIPPED_ROUND: Final = 10
+REPORTS_PER_TURN: Final = 1_000
 
 
 class Placement:
@@ -142,7 +144,11 @@ class Placement:
         return skips
 
     async def _inventory(self, _: bool) -> Inventory:
-        held = [report_replica(slot.replica) for slot in self._node.store.slots.values()]
+        held = []
+        for slot in list(self._node.store.slots.values()):
+            held.append(report_replica(slot.replica))
+            if not len(held) % REPORTS_PER_TURN:
+                await asyncio.sleep(0)
         return Inventory(self._node.node, held, list(self._list_operations()))
 
     def _list_operations(self) -> Iterator[RangeOperation]:

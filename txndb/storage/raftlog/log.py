@@ -512,7 +512,8 @@ class RaftLog:
         `DROP_FLUSHES_MAX` such flushes delete all segments that no replica needs at this point.
         """
         oldest = next(iter(self._segments))
-        if len(self._segments) == 1 or self.logs_with_entries_before(oldest + 1):
+        needed = (replica.has_entries_before(oldest + 1) for replica in self._replicas.values())
+        if len(self._segments) == 1 or any(needed):
             return False
         self._floor_checked = 0
         self._is_drop_requested = True

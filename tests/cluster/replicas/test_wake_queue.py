@@ -1,0 +1,116 @@
+"""Ranges wake a few at a time (rule Z1), and periodic work visits only some of them."""
+
+import pytest
+
+from tests.support.cluster.placement_world import PlaceWorld
+from txndb.cluster.placement.tally import Tally
+from txndb.cluster.replicas.store import active_ranges, wake_queue
+from txndb.raft.types import Role
+
+RANGE_COUNT = 60
+PLACES = 4
+
+
+@pytest.fixture
+def world(monkeypatch):
+    """Three idle nodes, of which the first leads all ranges, and has far more than its queue has places."""
+    for name in ("PLACES_FIRST", "PLACES_MAX", "URGENT_PLACES_MIN"):
+        monkeypatch.setattr(wake_queue, name, PLACES)
+    monkeypatch.setattr(active_ranges, "BATCH_SIZE", 10)
+    monkeypatch.setattr("txndb.cluster.housekeeping.background.BackgroundTasks._collect", lambda self: None)
+    world = PlaceWorld(3, RANGE_COUNT, rebalance=False, node_dead_after=300_000_000)
+    world.wait(8)
+    assert lease_count(world, 1) > RANGE_COUNT
+    return world
+
+
+def replicas(world, number):
+    return [slot.replica for slot in world.node(number).store.slots.values()]
+
+
+def lease_count(world, *numbers):
+    return sum(replica.is_serving for number in numbers for replica in replicas(world, number))
+
+
+def most_awake(world, numbers, seconds):
+    """Let time pass, and return the most replicas that were awake on one of the nodes at a time."""
+    counts = []
+    for _ in range(round(seconds / 0.02)):
+        world.wait(0.02)
+        counts += [
+            sum(not replica.raft.quiesced for replica in replicas(world, number)) for number in numbers
+        ]
+    return max(counts)
+
+
+def test_z1_failover_and_restart_reach_every_range_a_few_at_a_time(world):
+    world.hosts[0].kill()
+    assert most_awake(world, (2, 3), 6) < RANGE_COUNT // 2
+    assert lease_count(world, 2, 3) == len(replicas(world, 2))
+    world.at(2, "UPDATE t SET v = 'new'")
+    world.wait(3)
+    world.restart(1)
+    assert most_awake(world, (1, 2, 3), 6) < RANGE_COUNT // 2
+    assert all(replica.raft.quiesced and replica.leader for replica in replicas(world, 1))
+    assert not any(world.node(number).store.resources.leases_lost for number in (2, 3))
+    world.assert_consistent()
+
+
+def test_z1_needed_range_does_not_wait_for_the_others(world, monkeypatch):
+    monkeypatch.setattr(wake_queue, "EXAMINED_MAX", 0)
+    world.hosts[0].kill()
+    assert len(world.at(2, "SELECT v FROM t ORDER BY k DESC LIMIT 1")) == 1
+    assert lease_count(world, 2, 3) < RANGE_COUNT // 2
+
+
+def test_z1_ranges_without_a_quorum_rest_between_their_turns_and_recover(world):
+    world.hosts[0].kill()
+    world.hosts[1].kill()
+    assert most_awake(world, (3,), 10) < RANGE_COUNT // 2
+    world.restart(2)
+    world.until(lambda: lease_count(world, 2, 3) == len(replicas(world, 3)), 15)
+
+
+def test_z1_election_timeout_doubles_after_failures_up_to_a_limit(world):
+    world.hosts[0].kill()
+    world.hosts[1].kill()
+    raft = world.node(3).store.slots[1].replica.raft
+    world.wait(30)
+    assert raft.role is not Role.LEADER
+    assert 30 // 4 <= raft.failed_elections <= 3 + 30 // 2
+
+
+def test_stopping_node_transfers_all_its_leases_a_few_at_a_time(world, monkeypatch):
+    monkeypatch.setattr(active_ranges, "TRANSFERS_MAX", PLACES)
+    node = world.node(1)
+    shedding = world.hosts[0].incarnation.spawn(node.shed_leases())
+    transferring = []
+    while not shedding.done():
+        world.wait(0.001)
+        transferring.append(sum(replica.raft.is_transferring for replica in replicas(world, 1)))
+    assert 0 < max(transferring) <= PLACES
+    assert lease_count(world, 1) == 0
+
+
+def test_round_visits_few_idle_ranges_but_every_one_with_locks(world):
+    active = world.node(1).store.active
+    assert len(active.slots()) < RANGE_COUNT // 3
+    session = world.connect(2)
+    world.execute(session, "BEGIN", "SELECT FROM t ORDER BY k DESC LIMIT 1 FOR UPDATE")
+    world.wait(4)
+    locked = [replica for replica in replicas(world, 1) if replica.leaseholder.locks.entries]
+    assert locked and all(replica.raft.quiesced and replica in active.leaders() for replica in locked)
+    world.hosts[1].kill()
+    world.until(lambda: not any(replica.leaseholder.locks.entries for replica in locked), 10)
+
+
+def test_running_totals_equal_a_full_count_after_splits_and_a_failover(world, monkeypatch):
+    world.sql("ALTER TABLE t SPLIT AT VALUES (-5), (-6), (-7)")
+    world.hosts[0].kill()
+    world.wait(10)
+    store = world.node(2).store
+    running = world.node(2).placement.store_pool.tally.update(store)
+    monkeypatch.setattr(active_ranges, "BATCH_SIZE", 1_000)
+    full = Tally().update(store)
+    assert running[:4] == full[:4] and running.size_bytes == full.size_bytes
+    assert (running.replicas, running.serving) == (len(store.slots), lease_count(world, 2))
