@@ -1353,6 +1353,15 @@ class Raft:
         if self._quiesced:
             self._wake()
 
+    def wake_leader(self) -> None:
+        """On a follower, make a quiescent leader resume its heartbeats.
+
+        The message is a pre-vote, which leaders of all versions wake for. This replica does not campaign, so it ignores
+        any answer.
+        """
+        if self.role is Role.FOLLOWER and self.leader != NO_REPLICA:
+            self._send(PreVote(self.leader, self.id, self.term + 1, self.last_index, self._last_term))
+
     def _wake(self) -> None:
         """End quiescence. A leader keeps its lease, and sends heartbeats at once.
 

@@ -511,6 +511,11 @@ class Replica:
             self.raft.unquiesce(now_us)
             self.out.append(RAFT_READY)
 
+    def wake_leader(self) -> None:
+        """Ask this follower's leader for heartbeats, which it does not send while it is quiescent."""
+        self.raft.wake_leader()
+        self.out.append(RAFT_READY)
+
     def rest(self) -> None:
         """Stop looking for a leader until the wake queue gives this replica its turn."""
         self.raft.rest()
@@ -560,6 +565,7 @@ class Replica:
         if self.raft.role is Role.LEADER:
             self._quiesce()
         else:
+            self.wake_leader()  # Otherwise two followers that listen in vain would depose a healthy leader.
             self.tick(now_us)
 
     def end_turn(self, now_us: int) -> None:

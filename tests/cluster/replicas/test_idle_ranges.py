@@ -1,0 +1,34 @@
+"""Work that concerns a quiescent range still happens, although reads do not wake it and most rounds do not visit it."""
+
+from tests.support.cluster.placement_world import ROWS, PlaceWorld
+from txndb.cluster.replicas.store import active_ranges
+
+LAST_ROW = f"k = {ROWS - 1}"
+
+
+def idle_world(monkeypatch, range_count=2, batch_size=200):
+    """Return three idle nodes, of which the first leads all ranges."""
+    monkeypatch.setattr(active_ranges, "BATCH_SIZE", batch_size)
+    monkeypatch.setattr("txndb.cluster.housekeeping.background.BackgroundTasks._collect", lambda self: None)
+    world = PlaceWorld(3, range_count, rebalance=False)
+    world.wait(8)
+    return world
+
+
+def last_slot(world, number):
+    """Return a node's replica of the range that holds the last row."""
+    return world.node(number).store.slots[world.ranges()[-1].range_id]
+
+
+def test_long_lock_wait_does_not_depose_a_quiescent_leader(monkeypatch):
+    world = idle_world(monkeypatch)
+    raft = last_slot(world, 1).replica.raft
+    term = raft.term
+    holder = world.connect(2)
+    world.execute(holder, "BEGIN", f"SELECT FROM t WHERE {LAST_ROW} FOR UPDATE")
+    waiting = world.start(world.connect(3).execute(f"UPDATE t SET v = 'new' WHERE {LAST_ROW}"))
+    world.wait(20)
+    assert not waiting.done()
+    assert raft.term == term
+    world.execute(holder, "COMMIT")
+    world.finish(waiting)
