@@ -1,5 +1,7 @@
 """Work that concerns a quiescent range still happens, although reads do not wake it and most rounds do not visit it."""
 
+import pytest
+
 from tests.support.cluster.placement_world import ROWS, PlaceWorld
 from txndb.cluster.replicas.store import active_ranges
 
@@ -32,3 +34,13 @@ def test_long_lock_wait_does_not_depose_a_quiescent_leader(monkeypatch):
     assert raft.term == term
     world.execute(holder, "COMMIT")
     world.finish(waiting)
+
+
+@pytest.mark.parametrize("number", [1, 2], ids=["leader", "follower"])
+def test_replica_that_discards_its_data_while_quiescent_is_rebuilt(monkeypatch, number):
+    world = idle_world(monkeypatch)
+    slot = last_slot(world, number)
+    assert slot.replica.raft.quiesced
+    assert world.node(number).store.lifecycle.uninitialize(slot)
+    world.until(lambda: slot.replica.state is not None, 20)
+    world.assert_consistent()

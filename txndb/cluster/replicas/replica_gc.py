@@ -36,8 +36,13 @@ class ReplicaGC:
         now_us = self._node.env.time.monotonic_us()
         for replica in self._node.store.active.replicas():
             frozen = replica.state is not None and replica.state.freeze is not None
-            if frozen or replica.raft.leaderless_us(now_us) > LEADERLESS_US:
+            is_leaderless = replica.raft.leaderless_us(now_us) > LEADERLESS_US
+            if frozen or is_leaderless:
                 self._suspects[replica.range_id] = None
+            if is_leaderless and replica.raft.uninitialized:
+                # It cannot campaign, and can only ask for a snapshot in its answer to a heartbeat.
+                replica.wake_leader()
+                self._node.store.process_outputs(replica)
         self._check_suspects()
 
     def on_descriptor(self, descriptor: RangeDescriptor) -> None:
