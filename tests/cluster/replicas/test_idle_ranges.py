@@ -3,6 +3,7 @@
 import pytest
 
 from tests.support.cluster.placement_world import ROWS, PlaceWorld
+from txndb.cluster.placement import placement
 from txndb.cluster.replicas.store import active_ranges
 
 LAST_ROW = f"k = {ROWS - 1}"
@@ -44,3 +45,18 @@ def test_replica_that_discards_its_data_while_quiescent_is_rebuilt(monkeypatch, 
     assert world.node(number).store.lifecycle.uninitialize(slot)
     world.until(lambda: slot.replica.state is not None, 20)
     world.assert_consistent()
+
+
+def test_rounds_that_a_large_cluster_skips_hide_no_range_from_placement(monkeypatch):
+    world = idle_world(monkeypatch, range_count=6, batch_size=4)
+    monkeypatch.setattr(placement, "MEMBERS_PER_SKIPPED_ROUND", 2)
+    node = world.node(1)
+    world.wait(10)
+    seen = set()
+    monkeypatch.setattr(
+        node.placement._lease_balancer,
+        "run",
+        lambda leaders, views: seen.update(replica.range_id for replica in leaders),
+    )
+    world.wait(20)
+    assert seen == set(node.store.slots)

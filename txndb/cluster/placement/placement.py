@@ -132,8 +132,11 @@ class Placement:
     def _skips_round(self) -> bool:
         """Return whether to skip this round of replica and lease rebalancing.
 
-        Choosing moves examines every member, so a large cluster does it less often while nothing changes.
+        Choosing moves examines every member, so a large cluster does it less often while nothing changes. A node
+        that visits its ranges in batches skips no round, because it could skip the same batches every time.
         """
+        if not self._node.store.active.visits_all:
+            return False
         changed = self.store_pool.has_changed
         self.store_pool.has_changed = False
         is_calm = not (changed or self.replicate_queue.queue or self.replicate_queue.pinned)

@@ -56,6 +56,11 @@ class ActiveRanges:
         self._rotation = Rotation(slots)
         self._transfer_rotation = Rotation(slots)
 
+    @property
+    def visits_all(self) -> bool:
+        """Whether the store is so small that every round visits all its replicas."""
+        return len(self._slots) <= BATCH_SIZE
+
     def on_quiesced(self, slot: Slot) -> None:
         """Stop ticking a replica that is quiescent or gone."""
         del self.awake[slot]
@@ -70,7 +75,7 @@ class ActiveRanges:
 
     def slots(self) -> list[Slot]:
         """Return the replicas to visit now, which include those that have lately been destroyed."""
-        if len(self._slots) <= BATCH_SIZE:
+        if self.visits_all:
             return list(self._due | self._quiesced | self.awake | dict.fromkeys(self._slots.values()))
         return list(self._due | self._quiesced | self.awake)
 
