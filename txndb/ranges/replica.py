@@ -142,6 +142,7 @@ class NodeResources:
         "for_proposals",
         "full_peers",
         "hanging",
+        "is_engine_behind",
         "leases_lost",
         "may_have_lost_commits",
         "pacer",
@@ -166,6 +167,8 @@ class NodeResources:
         """Tells the store how much disk space a proposal will take."""
         self.awaits_disk_check = False
         """Whether new writes must wait, because those accepted since the last check may have used up the room."""
+        self.is_engine_behind = False
+        """Whether new writes must wait until the storage engine has caught up."""
         self.full_peers: set[NodeId] = set()
         """The other nodes that last reported that their disks are full."""
         self.pages = PageLru(page_cache_bytes)
@@ -682,7 +685,8 @@ class Replica:
                 compile_program=self._compile,
                 lru=self._room.pages,
             )
-            self.leaseholder.hold_writes_while(lambda: self._room.awaits_disk_check)
+            room = self._room
+            self.leaseholder.hold_writes_while(lambda: room.awaits_disk_check or room.is_engine_behind)
 
     def _pace_applies(self, state: RangeState) -> None:
         """Apply only a few entries at a time while each of them may resolve a part of a large transaction."""

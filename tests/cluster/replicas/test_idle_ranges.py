@@ -60,3 +60,14 @@ def test_rounds_that_a_large_cluster_skips_hide_no_range_from_placement(monkeypa
     )
     world.wait(20)
     assert seen == set(node.store.slots)
+
+
+def test_write_stall_delays_the_first_write_to_an_idle_range(monkeypatch):
+    world = idle_world(monkeypatch, range_count=20, batch_size=1)
+    store = world.node(1).store
+    world.until(lambda: last_slot(world, 1).replica not in store.active.leaders_in_use())
+    monkeypatch.setattr(store.engine, "is_behind", lambda: True)
+    world.wait(0.1)
+    writing = world.start(world.session.execute(f"UPDATE t SET v = 'new' WHERE {LAST_ROW}"))
+    world.wait(0.5)
+    assert not writing.done()

@@ -110,7 +110,7 @@ class BackgroundTasks:
         store.capacity.charge_moved_rows()
         if store.capacity.is_check_due:
             self._start_disk_check()
-        store.capacity.check_engine(TICK_S, store.active.leaders_in_use)
+        store.capacity.check_engine(TICK_S)
         store.resources.support.is_enabled = self._node.version_in_use >= Since.NODE_HEARTBEATS
         store.tick()
         self._node.routes.on_tick()

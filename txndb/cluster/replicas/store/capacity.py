@@ -6,7 +6,7 @@ charges are pessimistic. When they use up that space, writes therefore only paus
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from txndb.cluster.environment import Environment
@@ -66,8 +66,6 @@ class Capacity:
         self._running_checks = 0
         resources.charge_disk = self.charge
         self.stored_bytes = engine.disk_bytes()
-        self.is_stalled = False
-        """Whether new data is held back until the engine has caught up."""
         self.stalled_s = 0.0
         """The total duration of all stalls."""
 
@@ -75,6 +73,11 @@ class Capacity:
     def has_room(self) -> bool:
         """Whether the disk has room for new data. If not, other nodes should hold the leases (P1)."""
         return self._resources.for_proposals
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether new data is held back until the engine has caught up."""
+        return self._resources.is_engine_behind
 
     @property
     def takes_entries(self) -> bool:
@@ -158,20 +161,15 @@ class Capacity:
         self.charge(ENGINE_COPIES * (moved_bytes - self._charged_moved_bytes))
         self._charged_moved_bytes = moved_bytes
 
-    def check_engine(self, period_s: float, leaders: Callable[[], Iterable[Replica]]) -> None:
+    def check_engine(self, period_s: float) -> None:
         """Check whether the storage engine has fallen behind on writes, and stall new writes if so.
 
         During a stall, followers accept no data and leaseholders delay commits until the next check. Heartbeats and
         reads continue.
         """
-        self.is_stalled = self._engine.is_behind()
-        if not self.is_stalled:
-            return
-        self.stalled_s += period_s
-        until_us = self._env.time.monotonic_us() + round(2e6 * period_s)
-        for replica in leaders():
-            if replica.leaseholder is not None:
-                replica.leaseholder.writes_from_us = max(replica.leaseholder.writes_from_us, until_us)
+        self._resources.is_engine_behind = self._engine.is_behind()
+        if self.is_stalled:
+            self.stalled_s += period_s
 
     async def check_disk(self, awake: Iterable[Slot] = ()) -> None:
         """Measure the free disk space, and update whether the node accepts proposals and Raft entries (P1).
