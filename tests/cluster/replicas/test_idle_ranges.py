@@ -71,3 +71,16 @@ def test_write_stall_delays_the_first_write_to_an_idle_range(monkeypatch):
     writing = world.start(world.session.execute(f"UPDATE t SET v = 'new' WHERE {LAST_ROW}"))
     world.wait(0.5)
     assert not writing.done()
+
+
+def test_node_without_a_trusted_clock_first_transfers_the_leases_that_requests_need(monkeypatch):
+    world = idle_world(monkeypatch, range_count=20, batch_size=1)
+    session = world.connect(2)
+    query = f"SELECT k FROM t WHERE {LAST_ROW}"
+    world.execute(session, query)
+    world.wait(3)
+    bad_clock = world.node(1).clock
+    monkeypatch.setattr(type(bad_clock), "within_bound", lambda clock: clock is not bad_clock)
+    reading = world.start(session.execute(query))
+    world.until(lambda: not last_slot(world, 1).replica.is_serving, 3)
+    assert world.finish(reading).rows == [(ROWS - 1,)]
