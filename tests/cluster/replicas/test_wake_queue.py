@@ -6,6 +6,7 @@ from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.placement.tally import Tally
 from txndb.cluster.replicas.store import active_ranges, wake_queue
 from txndb.raft.types import Role
+from txndb.ranges import api
 
 RANGE_COUNT = 60
 PLACES = 4
@@ -69,6 +70,18 @@ def test_z1_ranges_without_a_quorum_rest_between_their_turns_and_recover(world):
     assert most_awake(world, (3,), 10) < RANGE_COUNT // 2
     world.restart(2)
     world.until(lambda: lease_count(world, 2, 3) == len(replicas(world, 3)), 15)
+
+
+def test_z1_needed_ranges_without_a_quorum_do_not_keep_the_others_from_their_turns(world):
+    world.hosts[0].kill()
+    world.hosts[1].kill()
+    store = world.node(3).store
+    needed = list(store.slots.values())[: RANGE_COUNT // 2]
+    for _ in range(400):
+        for slot in needed:
+            store.handle(slot.replica.range_id, api.Describe(slot.replica.state.descriptor.start), None)
+        world.wait(0.1)
+    assert all(replica.raft.failed_elections for replica in replicas(world, 3))
 
 
 def test_z1_election_timeout_doubles_after_failures_up_to_a_limit(world):

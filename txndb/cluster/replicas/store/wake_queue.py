@@ -124,8 +124,9 @@ class WakeQueue:
         else:
             self.places = min(self.places + 2, PLACES_MAX)
         self._start_urgent(now_us)
-        if not (self._waiting_system or self._waiting_needed):
-            self._continue_sweep(now_us)
+        # Urgent ranges that have no quorum may wait without end, so they only slow the sweep down.
+        is_urgent_waiting = self._waiting_system or self._waiting_needed
+        self._continue_sweep(now_us, PLACES_MIN if is_urgent_waiting else self.places)
 
     def _end_turns(self, now_us: int) -> bool:
         """Free the places of the turns that have ended, and return whether a peer has left one unanswered."""
@@ -164,7 +165,7 @@ class WakeQueue:
                 self._urgent[slot] = now_us
                 self._begin_turn(slot, now_us)
 
-    def _continue_sweep(self, now_us: int) -> None:
+    def _continue_sweep(self, now_us: int, places: int) -> None:
         if self._is_sweep_due and not self._unswept:
             self._is_sweep_due = False
             slots = list(self._slots.values())
@@ -174,7 +175,7 @@ class WakeQueue:
         for _ in range(min(EXAMINED_MAX, len(self._unswept))):
             slot = self._unswept[-1]
             if not slot.gone and slot.replica.needs_turn():
-                if len(self._routine) >= self.places:
+                if len(self._routine) >= places:
                     return
                 self._routine[slot] = now_us
                 self._begin_turn(slot, now_us)
