@@ -53,7 +53,9 @@ class Deadlocks:
             reached = self._reached_from(entry)
             if entry in reached:
                 for waiter in [queued for queued in locks.queue if queued.entry in reached]:
-                    self._examine(waiter, may_probe=False)
+                    # A victim that is still being recalled must not choose a second one in the same cycle.
+                    if waiter.entry not in locks.spared:
+                        self._examine(waiter, may_probe=False)
         return due_us
 
     @staticmethod
