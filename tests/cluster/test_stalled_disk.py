@@ -144,6 +144,7 @@ def test_node_on_probation_leaves_the_election_to_a_fit_one():
     stall_once(world, 3)
     world.hosts[0].kill()
     world.run(world.connect(2).execute("UPDATE t SET v = 1"), bound_s=5)
+    world.wait(0.6)  # Range 1 has been read lately, so its followers keep their promise for longer.
     assert lease_count(world, 2) == 2 and world.node(3).store.flush_loop.elections_won == 0
 
 

@@ -122,6 +122,10 @@ class Support:
             self._owed_since_us = NEVER_US
             self._wanted_us = DISTANT_WANTED_US if now_us - reply.sent_us > NEAR_US else WANTED_US
 
+    def on_disconnected(self) -> None:
+        """Stop counting the last reply. A leader then proposes nothing whose outcome it could not learn."""
+        self.acked_us = NO_TIME
+
     def want(self, now_us: int) -> bool:
         """Ask for heartbeats to the node, and return whether it is still worth waiting for its reply."""
         self.wanted_until_us = now_us + self._wanted_us
@@ -178,6 +182,10 @@ class NodeSupport:
             reply.incarnation == self._incarnation
         ):  # The clock of an earlier process may have had another base.
             self.supports[sender].on_reply(reply, now_us)
+
+    def on_disconnected(self, node: NodeId) -> None:
+        if node in self.supports:
+            self.supports[node].on_disconnected()
 
     def forget(self, group: int) -> None:
         """Forget a group whose replica here is gone. A later one uses higher numbers than any that were withdrawn."""

@@ -37,8 +37,8 @@ def start_adding_replica(**options):
     world = PlaceWorld(4, snapshot_rate=RATE, node_dead_after=60_000_000, rebalance=False, **options)
     world.node(1).placement.sender.sent_bytes = 0
     queue = world.node(1).placement.replicate_queue
-    survey = queue.survey
-    queue.survey = lambda leaders: survey([one for one in leaders if one.range_id == TABLES_RANGE])
+    candidates = queue._candidates
+    queue._candidates = lambda: [one for one in candidates() if one.range_id == TABLES_RANGE]
     world.sql("ALTER RANGE default CONFIGURE ZONE USING num_replicas = 4")
     return world
 

@@ -98,9 +98,10 @@ class StorePool:
 
     def _note_fitness(self, sender: NodeId, report: Report) -> None:
         store = self._node.store
-        if sender in store.resources.hanging and not report.is_disk_hanging:
-            store.on_peer_returned(sender)
+        has_recovered = sender in store.resources.hanging and not report.is_disk_hanging
         store.resources.note_fitness(sender, is_hanging=report.is_disk_hanging, is_unfit=report.is_unfit)
+        if has_recovered:
+            store.on_peer_returned(sender)
         cache = self._node.sender.cache
         if not report.is_slow:
             cache.slow_nodes.discard(sender)

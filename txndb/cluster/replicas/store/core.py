@@ -276,6 +276,7 @@ class Store:
     def on_peer_unreachable(self, peer: NodeId) -> None:
         """Let the ranges that a disconnected peer leads elect other leaders, and quiesce without it."""
         self.resources.peers.disconnected.add(peer)
+        self.resources.support.on_disconnected(peer)
         self.wake_queue.sweep()
 
     def on_peer_returned(self, peer: NodeId) -> None:

@@ -91,7 +91,7 @@ class FlushLoop:
         self.elections_won = 0
 
     def add(self, slot: Slot) -> None:
-        """Start driving a new replica."""
+        """Start driving a replica that is new, or has a new state."""
         self.awake[slot] = None
         self._wake_queue.add(slot)
         if slot.replica.raft.has_ready():

@@ -107,6 +107,7 @@ class SnapshotInstaller:
             )
         slot.replica.state = state
         slot.end_snapshot()
+        self._flush_loop.add(slot)
         self._owner.on_descriptor(state.descriptor)
         self._flush_loop.finish(slot, ready)
 
