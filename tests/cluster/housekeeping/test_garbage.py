@@ -12,6 +12,7 @@ from tests.support.cluster.lease_world import OUTCOME_TTL_US, TABLES_RANGE, Leas
 from txndb.cluster.housekeeping.garbage import GarbageCollector
 from txndb.encoding.keys import TABLES, data_span, prefix_end
 from txndb.errors import SnapshotTooOldError
+from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.ranges import keys
 from txndb.ranges.command import OutcomeGcCommand
 from txndb.ranges.state import apply
@@ -170,3 +171,18 @@ def test_transaction_outcome_records_are_scanned_for_gc_once_per_ttl(monkeypatch
         and walks.count(TABLES_RANGE) == 2
         and not list(world.node(1).engine.iterate(*span))
     )
+
+
+def test_round_wakes_few_ranges_that_have_nothing_to_remove(monkeypatch):
+    monkeypatch.setattr("txndb.cluster.housekeeping.garbage.EMPTY_BATCHES_MAX", 2)
+    monkeypatch.setattr("txndb.cluster.housekeeping.background.BackgroundTasks._collect", lambda self: None)
+    world = LeaseWorld(started=1)
+    world.at(1, "CREATE TABLE s (k int PRIMARY KEY)", "ALTER TABLE s SPLIT AT VALUES (1), (2), (3), (4), (5)")
+    world.wait(1)
+    node = world.node(1)
+    states = [replica.state for replica in node.store.leaders()]
+    for state in states:
+        state.gc_due_ts = TIMESTAMP_MAX
+    for expected in (2, 4):
+        world.finish(world.hosts[0].incarnation.spawn(node.background_tasks.garbage.collect()))
+        assert sum(state.gc_threshold > 0 for state in states) == expected

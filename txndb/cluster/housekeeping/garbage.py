@@ -59,6 +59,8 @@ METADATA_TIMEOUT_S: Final = 2.0
 """The timeout for reading or changing protected timestamps, and for reading retired spans."""
 RANGES_PER_STEP: Final = 100
 """A round also pauses after it has looked at this many ranges."""
+EMPTY_BATCHES_MAX: Final = 100
+"""In how many ranges a round raises the GC threshold although nothing can be removed yet. Each of them must wake."""
 ROWS_MAX: Final = 1_000
 """The most removals in one batch."""
 EXAMINED_MAX: Final = 4_096
@@ -92,6 +94,7 @@ class GarbageCollector:
         """The timestamp that this node protects for its sessions: 0 for none, or None after a failed change."""
         self._pending_batch: tuple[RangeId, Command, asyncio.Future[Effect]] | None = None
         self._turn = asyncio.Lock()
+        self._empty_batches_left = EMPTY_BATCHES_MAX
         self._collected: dict[RangeId, tuple[int, Timestamp]] = {}
         """For each range: its generation, and the threshold up to which it was fully collected."""
         self._walk_thresholds: dict[RangeId, Timestamp] = {}
@@ -110,6 +113,7 @@ class GarbageCollector:
             for range_id in by_range.keys() - self._node.store.slots.keys():
                 del by_range[range_id]
         self._running = True
+        self._empty_batches_left = EMPTY_BATCHES_MAX
         try:
             await self._protect_snapshots()
             if not any(self._node.store.leaders()):
@@ -316,10 +320,14 @@ class GarbageCollector:
             descriptor.range_id, state.gc_threshold
         ) < make_timestamp(period_us):
             return None
-        self._walk_thresholds[descriptor.range_id] = threshold
         uptime_us = self._node.env.time.monotonic_us() - self._started_us
         is_new_cluster = not state.gc_threshold and uptime_us < period_us
         due_ts = make_timestamp(max(0, now_us - uptime_us)) if is_new_cluster else state.gc_due_ts
+        if threshold < due_ts:
+            if not self._empty_batches_left:
+                return None
+            self._empty_batches_left -= 1
+        self._walk_thresholds[descriptor.range_id] = threshold
         return GcCommand(
             term=leaseholder.term,
             generation=descriptor.generation,
