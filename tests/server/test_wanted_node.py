@@ -309,6 +309,7 @@ def test_tpcc_runs_below_cluster_version_15_and_on_the_tables_of_older_releases(
         assert run_tpcc(url, lambda: run(url, "ALTER TABLE bench_payment_history DROP h_id")) == [None, None]
 
 
+@pytest.mark.breadth(reason="The gate runs TPC-C on txndb.")
 @pytest.mark.process
 def test_tpcc_runs_on_postgresql(postgres_url):
     run(postgres_url, "CREATE DATABASE tpcc")

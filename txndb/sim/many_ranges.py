@@ -1,4 +1,4 @@
-"""Checks that nodes with more ranges than they can keep awake survive the events that concern all ranges.
+"""Checks that nodes with more ranges than they can keep awake survive the events that concern all ranges (Z1).
 
 A table is split into hundreds of ranges of one row each. Once they are quiescent, the nodes' work begins to cost
 virtual time (`txndb.sim.work_costs`), so much that waking all ranges at once overloads a node several times over.

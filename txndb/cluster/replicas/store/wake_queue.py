@@ -27,7 +27,7 @@ PLACES_MIN: Final = 2
 PLACES_FIRST: Final = 16
 PLACES_MAX: Final = 64
 URGENT_PLACES_MIN: Final = 8
-LATE_TICK_US: Final = 100_000
+LATE_TICK_US: Final = 200_000
 """The number of places is halved when two ticks lie this far apart, or a turn times out. Otherwise it grows."""
 TURN_US: Final = 1_000_000
 CATCH_UP_US: Final = 30_000_000
