@@ -109,7 +109,7 @@ class BucketLeases:
     def _own_leases(self, group: Group) -> Iterator[BucketLease]:
         """List this node's leases in a group. Until the group has a table, one range holds all its buckets."""
         boundaries = group_boundaries(group)
-        for slot in self._node.store.slots.values():
+        for slot in self._node.store.table.overlapping(boundaries[0], boundaries[-1]):
             replica = slot.replica  # A new leader counts even before it serves.
             if (holder := replica.leaseholder) is None:
                 continue

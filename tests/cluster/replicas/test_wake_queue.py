@@ -1,5 +1,7 @@
 """Ranges wake a few at a time (rule Z1), and periodic work visits only some of them."""
 
+from itertools import combinations
+
 import pytest
 
 from tests.support.cluster.placement_world import PlaceWorld
@@ -127,3 +129,12 @@ def test_running_totals_equal_a_full_count_after_splits_and_a_failover(world, mo
     full = Tally().update(store)
     assert running[:4] == full[:4] and running.size_bytes == full.size_bytes
     assert (running.replicas, running.serving) == (len(store.slots), lease_count(world, 2))
+
+
+def test_index_finds_the_replicas_of_any_span(world):
+    store = world.node(2).store
+    descriptors = sorted(store.descriptors(), key=lambda descriptor: descriptor.start)
+    keys = [key for descriptor in descriptors[:6] for key in (descriptor.start, descriptor.start + b"\0")]
+    for start, end in combinations(keys, 2):
+        expected = [one.range_id for one in descriptors if one.start < end and start < one.end]
+        assert [slot.replica.range_id for slot in store.table.overlapping(start, end)] == expected

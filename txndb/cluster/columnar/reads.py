@@ -106,13 +106,8 @@ class LocalReads:
 
     def replicas(self, start: bytes, end: bytes) -> list[RangeState]:
         """Return this node's replicas that overlap a key span, in key order, or [] if they do not cover all of it."""
-        states = (slot.replica.state for slot in self._node.store.slots.values())
-        overlapping = [
-            replica
-            for replica in states
-            if replica and replica.descriptor.start < end and start < replica.descriptor.end
-        ]
-        overlapping.sort(key=lambda replica: replica.descriptor.start)
+        states = (slot.replica.state for slot in self._node.store.table.overlapping(start, end))
+        overlapping = [state for state in states if state is not None]
         for state in overlapping:
             if state.descriptor.start > start:
                 return []

@@ -56,9 +56,9 @@ class IdleRanges:
         if store.resources.may_have_lost_commits:
             return []
         promises = {
-            replica.range_id: promise
-            for replica in store.leaders()
-            if (promise := _promise(replica, span, since, at)) is not None
+            slot.replica.range_id: promise
+            for slot in store.table.overlapping(*span)
+            if slot.replica.is_serving and (promise := _promise(slot.replica, span, since, at)) is not None
         }
         await self._confirm(promises)
         return [promise.span for promise in promises.values() if promise.has_quorum()]

@@ -27,7 +27,7 @@ class WatchedIndexes:
     def watch(self, index_spans: list[Span]) -> None:
         """Watch these indexes, except those that a Raft snapshot is filling with versions of unknown timestamps."""
         node = self._node
-        slots = node.store.slots.values()
+        slots = node.store.table.receiving()
         arriving = [
             descriptor for slot in slots for descriptor in (slot.partial, slot.installing) if descriptor
         ]

@@ -137,7 +137,7 @@ class SnapshotReceiver:
         store = self._node.store
         slot = transfer.slot
         descriptor = transfer.incoming.descriptor
-        for other in list(store.slots.values()):
+        for other in store.table.overlapping(descriptor.start, descriptor.end):
             state = other.replica.state
             if other is slot or state is None or not descriptor.overlaps(state.descriptor):
                 continue

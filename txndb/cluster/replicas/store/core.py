@@ -94,7 +94,7 @@ class Store:
         self._owner = owner
         self._loop = asyncio.get_running_loop()
 
-        table = ReplicaTable()
+        table = self.table = ReplicaTable()
         self.slots = table.slots
         self.resources = NodeResources(env.page_cache_bytes, incarnation)
         self.resources.peers.is_silent = owner.is_silent
@@ -430,6 +430,7 @@ class Store:
 
     def validate(self) -> None:
         """Raise `InternalError` if an invariant does not hold."""
+        self.table.validate()
         for slot in self.slots.values():
             if slot not in self.active.awake and (slot.replica.out or not slot.replica.raft.quiesced):
                 raise InternalError(

@@ -66,6 +66,7 @@ class SnapshotInstaller:
             return False
         if slot.partial != (incoming.descriptor if incoming.in_place else None):
             return False
+        self._table.note_snapshot(slot)
         slot.incoming = incoming
         slot.replica.step(message)
         self._process_outputs(slot)
@@ -88,6 +89,7 @@ class SnapshotInstaller:
         await self._log_intent(slot, snapshot)
         if slot.is_replaced:
             # No request may read the new keys through the old state.
+            self._table.forget_state(slot)
             slot.replica.forget_state()
             self._writer.write(self._snapshot_batch(slot.replica, incoming))
             await self._writer.sync()
@@ -106,6 +108,7 @@ class SnapshotInstaller:
                 f"range {slot.replica.range_id} has no state after its snapshot was installed"
             )
         slot.replica.state = state
+        self._table.note_state(slot)
         slot.end_snapshot()
         self._flush_loop.add(slot)
         self._owner.on_descriptor(state.descriptor)

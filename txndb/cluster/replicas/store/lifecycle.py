@@ -81,6 +81,7 @@ class Lifecycle:
         """Add a replica to the store and start it. It is uninitialized if `state` is None."""
         slot = self._factory.build(range_id, replica_id, state)
         self._table.slots[range_id] = slot
+        self._table.note_state(slot)
         self._flush_loop.add(slot)
         return slot
 
@@ -121,6 +122,8 @@ class Lifecycle:
             delete_records(batch, partial)
         put_marker(batch, replica.range_id, UninitializedMarker(replica.replica_id, partial, former=former))
         self._writer.write(batch)
+        self._table.forget_state(slot)
+        self._table.note_snapshot(slot)
         slot.partial = partial
         replica.discard_state()
         self._process_outputs(slot)
@@ -148,6 +151,7 @@ class Lifecycle:
     def _begin_destroy(self, slot: Slot, claims: list[RangeDescriptor]) -> asyncio.Task[None]:
         replica = slot.replica
         del self._table.slots[replica.range_id]
+        self._table.forget_state(slot)
         self._table.being_destroyed[replica.range_id] = claims
         slot.gone = True
         slot.end_snapshot()

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+from sortedcontainers import SortedDict
+
 from txndb.cluster.replicas.snapshots import IncomingSnapshot
 from txndb.errors import InternalError
 from txndb.primitives.ids import RangeId
@@ -122,11 +124,50 @@ class ReplicaTable:
         """The ranges whose replicas are being destroyed, each with the key spans that stay reserved until its data is
         deleted.
         """
+        self._by_start: SortedDict[bytes, Slot] = SortedDict()
+        """The initialized replicas, by their start keys."""
+        self._receiving: dict[Slot, None] = {}
+        """Contains at least the replicas that claim the keys of a snapshot."""
+
+    def note_state(self, slot: Slot) -> None:
+        """Index a replica that has got its state. Its start key never changes."""
+        if slot.replica.state is not None:
+            self._by_start[slot.replica.state.descriptor.start] = slot
+
+    def forget_state(self, slot: Slot) -> None:
+        """Remove a replica from the index, before it loses its state."""
+        state = slot.replica.state
+        if state is not None and self._by_start.get(state.descriptor.start) is slot:
+            del self._by_start[state.descriptor.start]
+
+    def note_snapshot(self, slot: Slot) -> None:
+        """Note a replica that is about to claim the keys of a snapshot."""
+        self._receiving = dict.fromkeys([*self.receiving(), slot])
+
+    def receiving(self) -> list[Slot]:
+        """Return the replicas that claim the keys of a snapshot."""
+        return [slot for slot in self._receiving if not slot.gone and (slot.partial or slot.is_replaced)]
+
+    def overlapping(self, start: bytes, end: bytes) -> list[Slot]:
+        """Return the initialized replicas that hold keys of a span, in key order."""
+        first = next(self._by_start.irange(maximum=start, reverse=True), start)
+        slots = (self._by_start[key] for key in self._by_start.irange(first, end, inclusive=(True, False)))
+        return [slot for slot in slots if slot.replica.state and slot.replica.state.descriptor.end > start]
 
     def is_claimed_by_other(self, slot: Slot, descriptor: RangeDescriptor) -> bool:
         """Return whether another replica on this node occupies any of the descriptor's keys (invariant 4)."""
-        claims = [claim for other in self.slots.values() if other is not slot for claim in other.claims()]
+        others = [*self.overlapping(descriptor.start, descriptor.end), *self.receiving()]
+        claims = [claim for other in others if other is not slot for claim in other.claims()]
         claims += self.unsynced_halves.values()
         for remaining in self.being_destroyed.values():
             claims += remaining
         return any(descriptor.overlaps(claim) for claim in claims)
+
+    def validate(self) -> None:
+        """Raise `InternalError` unless the indexes agree with the replicas."""
+        slots = self.slots.values()
+        starts = {slot.replica.state.descriptor.start: slot for slot in slots if slot.replica.state}
+        if starts != dict(self._by_start):
+            raise InternalError("the index of the replicas' start keys is out of date")
+        if {slot for slot in slots if slot.partial or slot.is_replaced} != set(self.receiving()):
+            raise InternalError("the list of the replicas that receive snapshots is out of date")
