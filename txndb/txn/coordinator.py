@@ -196,10 +196,11 @@ class Transaction:
             return False
         return True
 
-    async def lock_writes(self) -> None:
-        """Lock all keys that the transaction has written, which the commit would otherwise do."""
+    async def lock_writes(self, *, except_prefix: bytes) -> None:
+        """Lock the keys that the transaction has written, which the commit would otherwise do."""
         for page in self.attempt.buffer.pages():
-            await self._locker.lock_for_write(sorted(page))
+            if keys := sorted(key for key in page if not key.startswith(except_prefix)):
+                await self._locker.lock_for_write(keys)
             await asyncio.sleep(0)
 
     async def lock_span(self, start: bytes, end: bytes) -> None:

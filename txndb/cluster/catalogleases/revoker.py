@@ -21,6 +21,7 @@ from txndb.cluster.catalogleases.rows import (
 from txndb.cluster.catalogleases.users import Users
 from txndb.cluster.catalogleases.waits import check_ddl_may_wait
 from txndb.cluster.role import NodeRole
+from txndb.encoding.keys import SEQUENCES
 from txndb.errors import reasons
 from txndb.primitives.ids import NodeId, Timestamp, make_timestamp
 from txndb.releases.versions import Since
@@ -86,9 +87,9 @@ class Revoker:
         since_us = node.env.time.monotonic_us()
         has_lock = False
         if node.version_in_use >= Since.METADATA_LOCKS and lease.changes is not None:
-            await (
-                ddl.lock_writes()
-            )  # While it holds the version row, a wait would stop all lease renewals (Y6).
+            # While it holds the version row, a wait would stop all lease renewals (Y6). But a user for which it waits
+            # may need a sequence's counter, in a separate transaction that no deadlock probe links to that user.
+            await ddl.lock_writes(except_prefix=SEQUENCES)
             if not lease.is_private:
                 await self.lock_metadata(ddl, lease.changes, lock_timeout_us, lease.changes)
                 has_lock = not ddl.waits.has_given_up
