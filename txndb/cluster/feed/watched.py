@@ -27,9 +27,9 @@ class WatchedIndexes:
     def watch(self, index_spans: list[Span]) -> None:
         """Watch these indexes, except those that a Raft snapshot is filling with versions of unknown timestamps."""
         node = self._node
-        slots = node.store.table.receiving()
+        receiving = node.store.table.receiving()
         arriving = [
-            descriptor for slot in slots for descriptor in (slot.partial, slot.installing) if descriptor
+            descriptor for slot in receiving for descriptor in (slot.partial, slot.installing) if descriptor
         ]
         now_us = node.env.time.monotonic_us()
         new_spans = []
@@ -42,6 +42,7 @@ class WatchedIndexes:
         if new_spans:
             recent = node.engine.recent_changes
             recent.bytes_max = min(recent.bytes_max, node.memory.working_bytes // MEMORY_DIVISOR)
+            slots = node.store.slots.values()
             floor = max(
                 (slot.replica.state.max_applied_ts for slot in slots if slot.replica.state), default=0
             )
