@@ -32,21 +32,27 @@ class Command(Enum):
         return self in (Command.COMMIT, Command.ROLLBACK)
 
 
-_PATTERNS: Final = {
-    Command.BEGIN: re.compile(r"(BEGIN|START)\b"),
-    Command.COMMIT: re.compile(r"(COMMIT|END)\b"),
-    Command.ROLLBACK: re.compile(r"(ROLLBACK|ABORT)\b(?!.*\bTO\b)", re.DOTALL),
-    Command.WRITE: re.compile(r"(WITH\b.*[()]\s*)?(INSERT|UPDATE|DELETE|MERGE|CALL)\b", re.DOTALL),
-}
+_BEGINS: Final = re.compile(r"(BEGIN|START)\b")
+_COMMITS: Final = re.compile(r"(COMMIT|END)\b")
+_ROLLS_BACK: Final = re.compile(r"(ROLLBACK|ABORT)\b(?!.*\bTO\b)", re.DOTALL)
+_WRITES: Final = re.compile(r"(WITH\b.*[()]\s*)?(INSERT|UPDATE|DELETE|MERGE|CALL)\b", re.DOTALL)
+
+
+def _command_of(text: str) -> Command:
+    if _BEGINS.match(text):
+        return Command.BEGIN
+    if _COMMITS.match(text):
+        return Command.COMMIT
+    if _ROLLS_BACK.match(text):
+        return Command.ROLLBACK
+    return Command.WRITE if _WRITES.match(text) else Command.OTHER
 
 
 def commands_in(sql: str) -> Iterator[Command]:
     """Classify each statement of a query string. Comments, quoted text and empty statements are ignored."""
     for part in without_comments(sql, empty_quotes=True).upper().split(";"):
         if text := part.strip():
-            yield next(
-                (command for command, pattern in _PATTERNS.items() if pattern.match(text)), Command.OTHER
-            )
+            yield _command_of(text)
 
 
 class TransactionBlock:
