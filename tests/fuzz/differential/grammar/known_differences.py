@@ -75,6 +75,9 @@ _PATTERNS: Final = {
         r"42809 instead of success: .*is not a foreign key .* ALTER CONSTRAINT \w+[,;]"
     ),
     "a view gives an untyped constant a collation": r"other rows: .*CREATE VIEW .*COLLATION FOR \(('[^']*'|NULL)\)",
+    "the order of grouped rows decides which value a repeated key of jsonb gets": (
+        r"other rows: .*json_objectagg\(.* RETURNING jsonb\).* GROUP BY [^;]*(ROLLUP|CUBE|GROUPING SETS)"
+    ),
     "an empty slice can be assigned": r"success instead of 2202E: .*\[[^\]]*:[^\]]*\] = ",
     "VARIADIC needs a variadic function": r"42804 instead of success: VARIADIC argument must be an array",
     "a function in FROM runs although another table is empty": (
