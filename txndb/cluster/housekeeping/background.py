@@ -44,7 +44,6 @@ SPLIT_QUEUE_EVERY_S = 0.5
 DISK_S = 1.0
 DECISION_TIMEOUT_US = 5_000_000
 RECOVERY_TIMEOUT_US = 30_000_000
-HANDOVER_PROGRESS = 100
 FULL_DISK_GC_EVERY_US = 10_000_000
 """How often a node looks for garbage while its own disk or that of a peer is full."""
 
@@ -320,13 +319,10 @@ class BackgroundTasks:
     # -- draining ------------------------------------------------------------------------------------------
 
     async def hand_over_leases(self) -> None:
-        """Transfer each lease to a live replica, and wait until all have moved with their locks.
-
-        It gives up when `LEASES_HANDOVER_US` have passed without the number of leases falling by `HANDOVER_PROGRESS`.
+        """Transfer each lease to a live replica, and wait until all have moved with their locks, or until the time
+        limit has passed. The ranges that are in use go first, and any that remain elect leaders after the stop.
         """
         node = self._node
-        tally = self._placement.store_pool.tally
-        lease_count = tally.update(node.store).leases
         deadline_us = node.env.time.monotonic_us() + LEASES_HANDOVER_US
         while node.env.time.monotonic_us() < deadline_us:
             # Nodes that stop together would pass their leases to and fro.
@@ -345,9 +341,6 @@ class BackgroundTasks:
             ):
                 return
             await asyncio.sleep(TICK_S)
-            if tally.update(node.store).leases <= lease_count - HANDOVER_PROGRESS:
-                lease_count = tally.totals.leases
-                deadline_us = node.env.time.monotonic_us() + LEASES_HANDOVER_US
 
     def _transfer_some(self, available: Collection[NodeId]) -> bool:
         """Start to transfer the next leases to replicas on the `available` nodes. Return whether others may follow."""
