@@ -505,10 +505,6 @@ class Replica:
 
     # -- quiescence ----------------------------------------------------------------------------------------
 
-    def wake(self) -> None:
-        """Unquiesce the replica now. Events that may concern many ranges must use the store's wake queue (Z1)."""
-        self._wake(self._clock.source.monotonic_us())
-
     def _wake(self, now_us: int) -> None:
         if self.raft.quiesced:
             self.raft.unquiesce(now_us)

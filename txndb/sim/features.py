@@ -22,7 +22,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     allowed: tuple[str, ...]
     """The categories of faults that the run may have."""
     used: tuple[str, ...]
-    """Those of the allowed categories of machine faults that the seed has selected."""
+    """The categories of machine faults that are allowed, and that the seed has selected."""
     names_categories: bool
     """Whether the caller has listed the categories, instead of allowing all."""
     overrides: dict[str, bool | None]
