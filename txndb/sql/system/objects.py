@@ -478,14 +478,7 @@ def index_definition(
 ) -> str:
     """CREATE INDEX as pg_get_indexdef spells it."""
     unique = "UNIQUE " if _is_shown_as_unique(index) else ""
-    keys = ", ".join(
-        index_column(context, table, index, at, pretty)
-        + _key_options(context, table, index, at)
-        + _class(context, index, at)
-        + (" DESC" if down else "")
-        + _nulls(index, at)
-        for at, down in enumerate(index.descending)
-    )
+    keys = ", ".join(_key_element(context, table, index, at, pretty) for at in range(len(index.columns)))
     distinct = "" if index.nulls_distinct else " NULLS NOT DISTINCT"
     if index.include:
         distinct = f" INCLUDE ({_names(table, index.include)}){distinct}"
@@ -496,6 +489,17 @@ def index_definition(
     prefix = f"{quote_ident(schema)}." if schema else ""
     on = "ONLY " * bool(table.strategy) + prefix + quote_ident(table.name)
     return f"CREATE {unique}INDEX {quote_ident(index.name)} ON {on} USING {index.method} ({keys}){distinct}"
+
+
+def _key_element(context: CatalogContext, table: TableDesc, index: IndexDesc, at: int, pretty: bool) -> str:
+    """Return a key of an index with its collation, operator class and order."""
+    return (
+        index_column(context, table, index, at, pretty)
+        + _key_options(context, table, index, at)
+        + _class(context, index, at)
+        + (" DESC" if index.descending[at] else "")
+        + _nulls(index, at)
+    )
 
 
 def _with_clause(index: IndexDesc) -> str:
@@ -783,7 +787,7 @@ def constraint_definition(
 
 def _exclusion_definition(context: CatalogContext, table: TableDesc, index: IndexDesc, pretty: bool) -> str:
     keys = ", ".join(
-        f"{index_column(context, table, index, at, pretty)} WITH {one}"
+        f"{_key_element(context, table, index, at, pretty)} WITH {one}"
         for at, one in enumerate(index.operators)
     )
     text = f"EXCLUDE USING {index.method} ({keys})"
