@@ -22,6 +22,7 @@ from tests.fuzz.differential.values import FAMILIES
 from tests.support.fuzz.inspection import INSPECT, can_inspect
 from tests.support.postgres.server import NEWEST_VERSION, REFERENCE_VERSION, behaving_as, postgres_program
 from tests.support.sql import wire
+from tests.support.waiting import wait_until
 from txndb.tools.localcluster import LocalCluster
 
 SAME: Final = "same"
@@ -264,6 +265,13 @@ class Servers:
                 "SET search_path = drawn, public; SET timezone = 'UTC'; SET statement_timeout = '20s'"
             )
         self.postgres.query("SET jit = off; SET lc_monetary = 'C'")
+
+    def reconnect_to_postgres(self) -> None:
+        """Wait until PostgreSQL has recovered from a crash, and begin again with empty schemas."""
+        self.postgres.client.connection.finish()
+        wait_until(lambda: psycopg.pq.PGconn.ping(self._urls[0].encode()) == psycopg.pq.Ping.OK)
+        self.postgres = Session(self._urls[0])
+        self.reset()
 
     def run(self, statement: Statement) -> Verdict:
         """Run a statement on PostgreSQL and txndb, and compare the replies.

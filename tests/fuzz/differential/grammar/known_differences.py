@@ -78,6 +78,9 @@ _PATTERNS: Final = {
     "the order of grouped rows decides which value a repeated key of jsonb gets": (
         r"other rows: .*json_objectagg\(.* RETURNING jsonb\).* GROUP BY [^;]*(ROLLUP|CUBE|GROUPING SETS)"
     ),
+    "a foreign key with PERIOD cannot refer to an exclusion constraint": (
+        r"42830 instead of success: there is no unique constraint .*EXCLUDE .*, PERIOD "
+    ),
     "an empty slice can be assigned": r"success instead of 2202E: .*\[[^\]]*:[^\]]*\] = ",
     "VARIADIC needs a variadic function": r"42804 instead of success: VARIADIC argument must be an array",
     "a function in FROM runs although another table is empty": (

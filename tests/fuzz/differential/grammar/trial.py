@@ -97,6 +97,7 @@ class GrammarTrial(Trial):
             raise self._first_difference
 
     def _set_up(self) -> None:
+        self.script.clear()
         for statement in self._tables.set_up():
             self._check(statement)
         self._is_committed = False
@@ -154,7 +155,7 @@ class GrammarTrial(Trial):
         return None
 
     def _compare_refused(self, case: Case, refusal: Reply) -> None:
-        if refusal.error != _CANCELED:
+        if refusal.error not in (_CANCELED, _CONNECTION_LOST):
             self._compare_case(case)
 
     def _refusal(self, case: Case) -> Reply | None:
@@ -163,7 +164,12 @@ class GrammarTrial(Trial):
         postgres.query(f"BEGIN; SET LOCAL statement_timeout = {PATIENCE_MS}")
         replies = (postgres.send(*statement.written()) for statement in case.statements())
         refusal = next((reply for reply in replies if reply.error), None)
-        postgres.query("ROLLBACK")
+        if refusal is not None and refusal.error == _CONNECTION_LOST:
+            self.counts[f"{EXCLUDED}: PostgreSQL crashes"] += 1
+            self.servers.reconnect_to_postgres()
+            self._set_up()
+        else:
+            postgres.query("ROLLBACK")
         return refusal
 
     def _compare_case(self, case: Case) -> bool:
@@ -179,7 +185,6 @@ class GrammarTrial(Trial):
         self._is_committed = True
         is_same = self._judge(case, [], statements)
         self.servers.reset()
-        self.script.clear()
         self._set_up()
         return is_same
 

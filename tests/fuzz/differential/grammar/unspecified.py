@@ -20,7 +20,7 @@ from tests.fuzz.differential.grammar.tables import Tables
 from tests.fuzz.differential.servers import RUNTIME_ERRORS, Reply, Session, Verdict
 from tests.fuzz.differential.tree import Statement
 
-ORDERS_OF_ROWS: Final = 12
+ORDERS_OF_ROWS: Final = 40
 SORT_COLUMNS_MAX: Final = 5
 _CHOICE: Final = re.compile(r"DISTINCT|GROUP|UNION|INTERSECT|EXCEPT|USING|NATURAL|\b(min|max)\(")
 _COMMA: Final = Derivation("", text=",")
