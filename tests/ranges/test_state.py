@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from tests.support.ranges.range_script import prepared_writes
 from tests.support.ranges.state import REPLICA, TERM, attempt, bootstrap_engine, entry, load, meta
+from txndb.cluster.clocks.offset import highest_applied
 from txndb.encoding.keys import DATA, RANGE_LOCAL
 from txndb.errors import InternalError
 from txndb.primitives.ids import NodeId, RangeId, Timestamp
@@ -22,6 +23,7 @@ from txndb.ranges.command import (
     Command,
     DecideCommand,
     ForgetCommand,
+    FreezeCommand,
     GcCommand,
     IngestCommand,
     OnePhaseCommand,
@@ -507,3 +509,12 @@ def test_repeated_range_splits_do_not_exhaust_replica_ids(mergeable: bool, seque
     entries = [Entry(RAFT_INITIAL_INDEX + 1, TERM, KIND_CONFIG, moved.encode()), entry(1, split)]
     right = apply_entries(load(bootstrap_engine()), entries)[-1].right
     assert right is not None and right.next_sequence == sequence
+
+
+def test_t9_read_timestamp_of_a_frozen_range_counts_as_stored() -> None:
+    left = load(bootstrap_engine())
+    assert apply(left, [entry(0, SplitCommand(TERM, 1, b"m", RangeId(2), (REPLICA,)))]) == [Verdict.APPLIED]
+    right = RangeState.load(left.engine, RangeId(2))
+    freeze = FreezeCommand(TERM, right.descriptor.generation, left.descriptor, Timestamp(77))
+    assert apply(right, [entry(0, freeze)]) == [Verdict.APPLIED]
+    assert highest_applied(right) == 77

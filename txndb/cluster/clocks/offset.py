@@ -52,7 +52,10 @@ def highest_stored_us(
 def highest_applied(state: RangeState) -> Timestamp:
     """Return the highest timestamp in a replica's applied state."""
     bounds = (prepared.bound for prepared in state.prepares.values() if prepared.bound != UNBOUNDED)
-    return max(state.max_applied_ts, state.closed_ts, state.gc_threshold, state.outcome_gc_ts, *bounds)
+    read_ts = Timestamp(0) if state.freeze is None else state.freeze.read_ts
+    return max(
+        state.max_applied_ts, state.closed_ts, state.gc_threshold, state.outcome_gc_ts, read_ts, *bounds
+    )
 
 
 def smallest_offset_us(highest_us: int, wall_us: int, lease_us: int) -> int:
