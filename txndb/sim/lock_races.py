@@ -55,7 +55,7 @@ async def _delay(
 def _tick_and_drop(self: BackgroundTasks) -> None:
     """Treat some READ COMMITTED attempts as if their gateways had died. The gateways are not told."""
     _tick(self)
-    for slot in list(self._node.store.flush_loop.awake):
+    for slot in list(self._node.store.active.awake):
         holder = slot.replica.leaseholder
         for entry in list(holder.locks.entries.values()) if holder and holder.may_change() else ():
             if entry.no_wound and _rng_for(entry.attempt).random() < _DROPPED_SHARES.get(entry.state, 0):

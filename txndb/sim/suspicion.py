@@ -21,7 +21,7 @@ def _tick_and_suspect(self: BackgroundTasks) -> None:
     Only a commit's anchor range, which stores its outcome, starts the recovery.
     """
     _tick(self)
-    for slot in list(self._node.store.flush_loop.awake):
+    for slot in list(self._node.store.active.awake):
         state = slot.replica.state
         for attempt, record in list(state.prepares.items()) if state is not None else ():
             if record.listed_keys and attempt[-1] % 2 and slot.replica.leaseholder is not None:

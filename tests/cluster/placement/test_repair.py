@@ -82,7 +82,7 @@ def test_quiesced_ranges_are_repaired_despite_infrequent_background_checks(monke
     monkeypatch.setattr("txndb.cluster.replicas.store.active_ranges.BATCH_SIZE", 1)
     monkeypatch.setattr("txndb.cluster.housekeeping.background.BackgroundTasks._collect", lambda self: None)
     world = PlaceWorld(4, 6, rebalance=False)
-    world.until(lambda: not any(node.store.flush_loop.awake for node in world.running()))
+    world.until(lambda: not any(node.store.active.awake for node in world.running()))
     world.pause(1)
     world.until(lambda: len(world.node(4).store.descriptors()) == 7)
     world.resume(1)

@@ -72,7 +72,6 @@ class FlushLoop:
         self.is_closed = False
 
         self._active = active
-        self.awake = active.awake
         self._bulk_timer: asyncio.Handle | None = None
         self._marked: list[Slot] = []
         self._pump_due = False
@@ -92,7 +91,7 @@ class FlushLoop:
 
     def add(self, slot: Slot) -> None:
         """Start driving a replica that is new, or has a new state."""
-        self.awake[slot] = None
+        self._active.awake[slot] = None
         self._wake_queue.add(slot)
         if slot.replica.raft.has_ready():
             self.mark(slot)
@@ -117,7 +116,7 @@ class FlushLoop:
     def tick(self) -> None:
         """Advance the timers of the replicas that are not quiescent."""
         now_us = self._clock.source.monotonic_us()
-        for slot in list(self.awake):
+        for slot in list(self._active.awake):
             raft = slot.replica.raft
             if raft.quiesced or slot.gone:
                 self._active.on_quiesced(slot)
@@ -159,7 +158,7 @@ class FlushLoop:
             return
         now_us = self._clock.source.monotonic_us()
         next_us = NEVER_US
-        for slot in self.awake:
+        for slot in self._active.awake:
             raft = slot.replica.raft
             if raft.bulk_due_us <= now_us:
                 raft.send_withheld(now_us)
@@ -172,7 +171,7 @@ class FlushLoop:
 
     def mark(self, slot: Slot, output: RaftReady = RaftReady()) -> None:
         """Queue a replica that has a Ready. This is also the handler of the output `RaftReady`."""
-        self.awake[slot] = None
+        self._active.awake[slot] = None
         if not slot.marked and not slot.gone:
             slot.marked = True
             self._marked.append(slot)
