@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+import msgspec
 import pytest
 
 from tests.support.txn.fakes import FakeGateway, descriptor
@@ -125,3 +126,16 @@ def test_requests_waiting_for_one_range_share_descriptor_refreshes() -> None:
         await asyncio.gather(*waiting)
 
     run(scenario)
+
+
+def test_a3_route_leaves_a_slow_node_once_when_it_is_next_used() -> None:
+    cache = RangeCache()
+    for one in (INDEX, DATA):
+        cache.insert(msgspec.structs.replace(one, replicas=(FIRST, SECOND)), FIRST)
+    cache.avoid(NodeId(1))
+    route = cache.find(DATA.start)
+    assert route.leader == SECOND
+    route.leader = FIRST  # The other replica names it.
+    assert cache.find(DATA.start).leader == FIRST
+    del cache.slow_nodes[NodeId(1)]
+    assert cache.find(INDEX.start).leader == FIRST

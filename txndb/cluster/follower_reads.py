@@ -94,7 +94,7 @@ class FollowerReads:
         node = self._node
         own_tiers = {f"{key}={value}" for key, value in node.options.locality.items()}
         resources = node.store.resources
-        avoided = resources.absent | resources.hanging | node.sender.cache.slow_nodes
+        avoided = resources.absent | resources.hanging | node.sender.cache.slow_nodes.keys()
         holders = [
             member
             for member in node.all_members()

@@ -160,8 +160,8 @@ def _on_descriptors(node: ReceivingNode, sender: NodeId, item: Descriptors) -> N
     for descriptor in item.descriptors:
         node.cache.insert(descriptor)
         node.placement.replica_gc.on_descriptor(descriptor)
-    if not item.descriptors and (held := node.store.descriptors()):
-        node.send(sender, Descriptors(held))
+    if not item.descriptors:
+        node.descriptor_exchange.answer(sender, item.wanted)
 
 
 def _on_report(node: ReceivingNode, sender: NodeId, item: Report) -> None:

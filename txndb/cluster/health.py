@@ -9,8 +9,9 @@ problem is logged when it begins, changes and ends.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping
 from contextlib import suppress
+from itertools import islice
 from typing import Final
 
 from txndb.cluster import loop_watch, readiness
@@ -21,17 +22,15 @@ from txndb.cluster.machines import count_machines
 from txndb.cluster.members.joining import JOIN_PAUSE_S
 from txndb.cluster.members.membership import decommissioned
 from txndb.cluster.placement.store_pool import StorePool
-from txndb.cluster.policy import Policy
+from txndb.cluster.range_health import Circumstances, RangeHealth
 from txndb.cluster.readiness import StartStep
 from txndb.cluster.role import NodeRole
-from txndb.cluster.wire.messages import Member
 from txndb.encoding.keys import TABLES
 from txndb.errors import TxndbError, UnavailableError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import NodeId
-from txndb.raft import quorum
 from txndb.ranges import api
-from txndb.ranges.descriptor import RangeDescriptor, node_of
+from txndb.ranges.descriptor import RangeDescriptor
 
 CHECK_EVERY_S: Final = 1.0
 SILENCE_US: Final = 4_000_000
@@ -55,8 +54,8 @@ _WARNINGS: Final = {
 }
 
 
-def _format_range_ids(ranges: Sequence[RangeDescriptor]) -> str:
-    names = ", ".join(str(descriptor.range_id) for descriptor in ranges[:_NAMED_MAX])
+def _format_range_ids(ranges: Mapping[bytes, RangeDescriptor]) -> str:
+    names = ", ".join(str(descriptor.range_id) for descriptor in islice(ranges.values(), _NAMED_MAX))
     return names + (f" and {len(ranges) - _NAMED_MAX} more" if len(ranges) > _NAMED_MAX else "")
 
 
@@ -79,10 +78,7 @@ class Health:
         self.troubles: dict[str, str] = {}
         self._logged: dict[str, str | None] = {}
         self._logged_elections_won = self._logged_leases_lost = 0
-        self._unhealthy_ranges_inputs: tuple[set[NodeId], set[NodeId], Policy, list[Member], int] | None = (
-            None
-        )
-        self._unhealthy_ranges: tuple[list[RangeDescriptor], list[RangeDescriptor]] = [], []
+        self._ranges = RangeHealth(node.sender.cache)
 
     async def wait_until_serving(self) -> None:
         """Wait until range 1 answers and this node's clock is within the error bound.
@@ -131,7 +127,7 @@ class Health:
         lost = readiness.replaced_members(node.node, node.all_members()) - self.present()
         if not lost:
             return ""
-        count = sum(not lost.isdisjoint(descriptor.nodes()) for descriptor in node.sender.cache.descriptors())
+        count = self.ranges().count_on(lost)
         if not count:
             return ""
         return (
@@ -177,40 +173,12 @@ class Health:
             if now_us - max(since_us, connected_us.get(peer, 0), running_us) >= SILENCE_US
         )
 
-    def ranges(self) -> tuple[list[RangeDescriptor], list[RangeDescriptor]]:
-        """Return the ranges without a quorum, and all under-replicated ranges. A stalled disk holds no replica."""
+    def ranges(self) -> RangeHealth:
+        """Return the present health of all ranges."""
         node = self._node
-        state = (
-            self.present(),
-            self._stalled(),
-            node.policy,
-            node.all_members(),
-            node.sender.cache.change_count,
-        )
-        if state != self._unhealthy_ranges_inputs:
-            self._unhealthy_ranges = self._find_unhealthy_ranges(state[0], state[1])
-            self._unhealthy_ranges_inputs = state
-        return self._unhealthy_ranges
-
-    def _find_unhealthy_ranges(
-        self, present: set[NodeId], stalled: set[NodeId]
-    ) -> tuple[list[RangeDescriptor], list[RangeDescriptor]]:
-        policy = self._node.policy
-        machines = count_machines(self._node.all_members())
-        without_quorum = []
-        under_replicated = []
-        by_voters: dict[object, tuple[bool, int]] = {}
-        for descriptor in self._node.sender.cache.descriptors():
-            voters = (descriptor.replicas, descriptor.outgoing)
-            if voters not in by_voters:
-                has_quorum = quorum.holds(descriptor.config, lambda voter: node_of(voter) in present)
-                by_voters[voters] = has_quorum, len(present.intersection(descriptor.nodes()) - stalled)
-            has_quorum, count = by_voters[voters]
-            if not has_quorum:
-                without_quorum.append(descriptor)
-            if count < machines and count < policy.zone_at(descriptor.start).num_replicas:
-                under_replicated.append(descriptor)
-        return without_quorum, under_replicated
+        machine_count = count_machines(node.all_members())
+        self._ranges.update(Circumstances(self.present(), self._stalled(), node.policy, machine_count))
+        return self._ranges
 
     def why_not_serving(self) -> str:
         """Return why this node cannot serve, or "". A table range without a quorum does not count, because no other
@@ -243,7 +211,7 @@ class Health:
         return own + [_WARNINGS[name] for name in self._collations.troubles()]
 
     def _has_lost_catalog(self) -> bool:
-        return any(descriptor.start < TABLES for descriptor in self.ranges()[0])
+        return next(iter(self.ranges().without_quorum), TABLES) < TABLES
 
     def quorum_error(self) -> TxndbError | None:
         """Return the error for a login if the catalog's range has no quorum. It names no addresses, because the client
@@ -268,7 +236,7 @@ class Health:
             self.troubles = self._troubles()
             self._log_troubles()
             if ("replicas" in self.troubles and not self._node.store.slots) or self.why_not_restored():
-                self._node.sender.client.ask_descriptors()  # the cache may be stale for ranges that are not here
+                self._node.descriptor_exchange.refresh_next_page()  # Ranges that are not here may be stale.
             self._log_lease_changes()
 
     def _troubles(self) -> dict[str, str]:
@@ -288,7 +256,7 @@ class Health:
 
     def _troubles_of_peers(self) -> dict[str, str]:
         present = self.present()
-        (without_quorum, under_replicated) = self.ranges()
+        ranges = self.ranges()
         away = ", ".join(
             f"node {member.node} ({member.address})"
             for member in self._node.all_members()
@@ -302,10 +270,10 @@ class Health:
             troubles["slow peers"] = f"slow nodes, whose event loops run late: {readiness.name_nodes(slow)}"
         if away:
             troubles["members"] = f"{'no answer from' if self.started else 'starting: waiting for'} {away}"
-        if without_quorum:
-            troubles["quorum"] = f"ranges without a quorum: {_format_range_ids(without_quorum)}"
-        if under_replicated:
-            troubles["replicas"] = f"under-replicated ranges: {_format_range_ids(under_replicated)}"
+        if ranges.without_quorum:
+            troubles["quorum"] = f"ranges without a quorum: {_format_range_ids(ranges.without_quorum)}"
+        if ranges.under_replicated:
+            troubles["replicas"] = f"under-replicated ranges: {_format_range_ids(ranges.under_replicated)}"
         return troubles
 
     def _log_troubles(self) -> None:
@@ -333,11 +301,11 @@ class Health:
 
     def metrics(self) -> dict[str, float]:
         node = self._node
-        (without_quorum, under_replicated) = self.ranges()
+        ranges = self.ranges()
         return {
             "txndb_members_away": len(self._away()),
-            "txndb_ranges_without_quorum": len(without_quorum),
-            "txndb_ranges_short_of_replicas": len(under_replicated),
+            "txndb_ranges_without_quorum": len(ranges.without_quorum),
+            "txndb_ranges_short_of_replicas": len(ranges.under_replicated),
             "txndb_indexes_outdated": self._collations.outdated_count,
             "txndb_disk_free_bytes": node.store.capacity.free_bytes,
             "txndb_disk_wait_seconds": node.store.disk.waited_us / 1e6,

@@ -15,7 +15,7 @@ It decides nothing itself: ranges decide in `txndb.ranges`, transactions in `txn
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Mapping
 from contextvars import copy_context
 from typing import Any, TypeVar, TypeVarTuple
 
@@ -25,6 +25,7 @@ from txndb.clock import Clock
 from txndb.cluster import hurries, probes, recalls, yield_requests
 from txndb.cluster.clocks import bound
 from txndb.cluster.clocks.bound import ClockBound
+from txndb.cluster.descriptor_exchange import DescriptorExchange
 from txndb.cluster.environment import Environment
 from txndb.cluster.follower_reads import FollowerReads
 from txndb.cluster.handlers import ITEM_HANDLERS, answer_call
@@ -51,7 +52,6 @@ from txndb.cluster.sqlnode import SqlNode
 from txndb.cluster.wire import member_calls, relayed_calls
 from txndb.cluster.wire.calls import Calls, RemoteHandle
 from txndb.cluster.wire.messages import (
-    Descriptors,
     Hurry,
     Item,
     Member,
@@ -131,6 +131,7 @@ class Node:
         self.silent_peers = SilentPeers(self)
         self.cache = RangeCache()
         self.sender = Sender(self, self.cache, self.clock)
+        self.descriptor_exchange = DescriptorExchange(self)
         self.lost_upgrades: LostUpgrades = {}
         self.finisher = Finisher(self.sender, self.spawn)
         self.membership = Membership(self)
@@ -566,12 +567,8 @@ class Node:
         """Make a unary call to another member, through a relay if its route has one."""
         return await self.relayed_calls.call(to, method, payload, timeout_us)
 
-    def ask_descriptors(self) -> None:
-        """Ask every connected member for its range descriptors."""
-        for descriptor in self.store.descriptors():
-            self.cache.insert(descriptor)
-        for peer in self.live_peers:
-            self.send(peer, Descriptors([]))
+    def ask_descriptors(self, keys: Collection[bytes]) -> None:
+        self.descriptor_exchange.ask(keys)
 
     # -- for the store (`StoreNode`) -----------------------------------------------------------------------
 
@@ -729,7 +726,7 @@ class Node:
         self.membership.send_members_to(peer)
         if self._refused:  # after a recovery only this node may know of them
             self.send(peer, PolicyNews(self.policy))
-        self.send(peer, Descriptors(self.store.descriptors()))
+        self.descriptor_exchange.send_all(peer)
         self.sql.notifier.on_peer_up(peer)
 
     def on_unreachable(self, peer: NodeId) -> None:

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from typing import Protocol
 
 from txndb.cluster.clocks.bound import ClockBound
+from txndb.cluster.descriptor_exchange import DescriptorExchange
 from txndb.cluster.handovers import Handovers
 from txndb.cluster.identity import Identity
 from txndb.cluster.loop_watch import LoopWatch
@@ -64,6 +65,7 @@ class NodeRole(HoldingNode, KV, Protocol):
     routes: Routes
     loop_watch: LoopWatch
     clock_bound: ClockBound
+    descriptor_exchange: DescriptorExchange
     handovers: Handovers
     scheduler: Scheduler
     retired: asyncio.Event

@@ -113,9 +113,10 @@ class DataPages:
         self._node = node
         self._reader = reader
 
-    async def _ranges(self) -> list[_Range]:
-        """Return all ranges in key order, with their leaders' reports, without waking quiesced ranges."""
-        led = (one for part in await collect_inventories(self._node) for one in part.held if one.leads)
+    async def _ranges(self, spans: Sequence[tuple[bytes, bytes]] = ()) -> list[_Range]:
+        """Return all ranges in key order, without waking any. Those in `spans`, or else all, have their leaders'
+        reports."""
+        led = (one for part in await collect_inventories(self._node, spans) for one in part.held if one.leads)
         return self._known_ranges({one.range_id: one for one in sorted(led, key=lambda one: one.term)})
 
     def _known_ranges(self, leaders: dict[RangeId, ReplicaReport]) -> list[_Range]:
@@ -125,8 +126,9 @@ class DataPages:
         reported = (one.descriptor for one in leaders.values() if one.descriptor is not None)
         if news := [one for one in reported if (one.range_id, one.generation) not in cached]:
             descriptors = ranges_of([], [*news, *descriptors])
-        stopped, short = node.health.ranges()
-        health = {one.range_id: 1 for one in short} | {one.range_id: 0 for one in stopped}
+        judged = node.health.ranges()
+        health = {one.range_id: 1 for one in judged.under_replicated.values()}
+        health |= {one.range_id: 0 for one in judged.without_quorum.values()}
         return [_Range(one, leaders.get(one.range_id), health.get(one.range_id, 2)) for one in descriptors]
 
     async def tables(self, query: Query) -> object:
@@ -162,15 +164,18 @@ class DataPages:
 
     async def ranges(self, query: Query) -> object:
         catalog = await self._reader.catalog()
-        ranges = await self._ranges()
         tables = stored_tables(catalog)
         title = "All ranges"
         back = Html()
         if table_id := query.number("table"):
             chosen = catalog.by_id(table_id)
-            ranges = list(_ranges_of_table(ranges, chosen)) if isinstance(chosen, TableDesc) else []
+            ranges: Sequence[_Range] = []
+            if isinstance(chosen, TableDesc):
+                ranges = _ranges_of_table(await self._ranges(chosen.key_spans), chosen)
             title = f"Ranges of {name_of(catalog, table_id)}"
             back = tag("p", tag("a", "Show the ranges of all tables", href="/ranges"), class_="controls")
+        else:
+            ranges = await self._ranges()
         shown, pages = query.paginate(sorted(ranges, key=_RANGE_ORDERS[query.choice("sort", _RANGE_ORDERS)]))
         present = self._node.health.present()
         rows = [

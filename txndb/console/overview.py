@@ -182,8 +182,9 @@ class Overview:
         counts = Counter(name for found in members for name in found)
         others = [state(f"{counts[s]} {s}", kind) for s, kind in _STATES.items() if counts[s] and s != "live"]
         answering = len(members) - counts["dead"] - counts["silent"]
-        stopped, short = node.health.ranges()
-        lacking = len({one.range_id for one in short} - {one.range_id for one in stopped})
+        ranges = node.health.ranges()
+        stopped = ranges.without_quorum
+        lacking = len(ranges.under_replicated) - sum(start in ranges.under_replicated for start in stopped)
         problems = [state(f"{len(stopped):,} without a quorum", "bad")] * bool(stopped)
         problems += [state(f"{lacking:,} under-replicated", "warning")] * bool(lacking)
         led_bytes = sum(one.led_bytes for one in reports.by_node.values())
@@ -193,7 +194,7 @@ class Overview:
         versions = f"Cluster version {node.version.in_use}, clock bound {duration(node.clock.error_bound_us)}"
         return [
             _tile("Nodes up", f"{answering} of {len(members)}", others or versions),
-            _tile("Ranges", f"{len(node.cache.descriptors()):,}", problems or "All fully replicated"),
+            _tile("Ranges", f"{len(ranges):,}", problems or "All fully replicated"),
             _tile("Data", at_least + size(led_bytes), "One replica, with old versions"),
             _tile("SQL connections", f"{connections:,}", f"On {gateways} of {counted(len(members), 'node')}"),
         ]
@@ -208,7 +209,7 @@ class Overview:
         node = self._node
         rows = []
         members = {one.node: one for one in node.all_members()}
-        replicas = Counter(holder for one in node.cache.descriptors() for holder in one.nodes())
+        ranges = node.health.ranges()
         for one in sorted(views, key=lambda one: (states[one] == ["decommissioned"], one)):
             view = views[one]
             member = members.get(one)
@@ -222,7 +223,7 @@ class Overview:
             elif member is not None and not view.live and (us := node.placement.store_pool.silent_us(one)):
                 labels.append(tag("small", f"{'silent ' * view.dead}for {age(us)}"))
             where = (member.address, " ", tag("small", member.locality)) if member else "–"
-            held = f"{replicas[one]:,}", f"{view.leases:,}" if view.live else "–"
+            held = f"{ranges.count_on({one}):,}", f"{view.leases:,}" if view.live else "–"
             load = ("–", "–")
             if sample is not None and report is not None:
                 load = figure(_STATEMENT_RATE([sample])), f"{_CPU_SHARE([sample]):.0%}"

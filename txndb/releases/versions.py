@@ -264,6 +264,8 @@ class Since:
     """A gateway can withdraw a lock request, and release whatever it may have got (rule K14)."""
     NODE_HEARTBEATS: Final = 22
     """Quiescent ranges keep their leases through heartbeats between nodes (rule Z2)."""
+    PARTIAL_INVENTORIES: Final = 22
+    """A node can be asked for its replicas in some key spans only."""
     CANONICAL_ARBITERS: Final = 22
     """A stored ON CONFLICT may spell its index differently, or select it by a parameter."""
     IMMUTABLE_BODIES: Final = 22

@@ -76,6 +76,8 @@ class VersionedEngine:
         """The engine below, in which the live rows and the history are apart."""
         self.dispatcher = WriteDispatcher()
         self.recent_changes = RecentChanges(self.dispatcher)
+        self.max_applied_ts = 0
+        """The highest `max_applied_ts` of any replica that has been open on this engine. The replicas raise it."""
         self.migrated_end = physical.get(_MIGRATED_END_KEY) or b""
         """The data key up to which the live rows are complete, or b"" while older releases can read the store."""
         self.is_migrated = self.migrated_end == DATA_END

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left, bisect_right
-from collections.abc import Awaitable, Callable, Container, Sequence
+from collections.abc import Awaitable, Callable, Collection, Container, Sequence
 from typing import NoReturn, Protocol, TypeVar, TypeVarTuple
 
 import msgspec
@@ -61,19 +61,21 @@ descriptors.
 ASK_EVERY_S = 1.0
 """The minimum interval between two broadcasts that ask the other nodes for their range descriptors.
 
-Each node replies with all its descriptors, and many blocked requests may want to ask at the same time.
+Many blocked requests may want to ask at the same time, so one broadcast has all their keys.
 """
 
 
 class Route:
     """A cached range and the replica last known to lead it."""
 
-    __slots__ = ("descriptor", "leader", "misses")
+    __slots__ = ("descriptor", "leader", "misses", "slowdowns_seen")
 
-    def __init__(self, descriptor: RangeDescriptor, leader: ReplicaId) -> None:
+    def __init__(self, descriptor: RangeDescriptor, leader: ReplicaId, slowdowns_seen: int = 0) -> None:
         self.descriptor = descriptor
         self.leader = leader
         self.misses = 0
+        self.slowdowns_seen = slowdowns_seen
+        """How often nodes had become slow when this route was last used while one was."""
 
     def rotate(self, slow_nodes: Container[NodeId] = ()) -> None:
         """Switch to the next replica, because the current one did not answer or did not know the leader.
@@ -95,18 +97,23 @@ class RangeCache:
         self._ends: list[bytes] = []
         """The end keys of `_routes`, ascending."""
         self._by_id: dict[RangeId, RangeDescriptor] = {}
-        self.change_count = 0
+        self._changed: dict[RangeId, None] = {}
         self.range_id_max = 0
         """The highest id of any range that has been cached, or that such a range has merged."""
-        self.slow_nodes: set[NodeId] = set()
-        """The nodes that should not be asked who leads a range, because each answer takes long (rule A3)."""
+        self.slow_nodes: dict[NodeId, int] = {}
+        """The nodes that should not be asked who leads a range, because each answer takes long (rule A3).
+
+        Each has the number of its slowdown.
+        """
+        self._slowdown_count = 0
 
     def avoid(self, node: NodeId) -> None:
-        """Route no more requests to a slow node, which gives up its leases, unless another replica names it."""
-        self.slow_nodes.add(node)
-        for route in self._routes:
-            if node_of(route.leader) == node:
-                route.rotate(self.slow_nodes)
+        """Route no more requests to a slow node, which gives up its leases, unless another replica names it.
+
+        A route changes when it is next used, so it stays as it is if the node recovers before that.
+        """
+        self._slowdown_count += 1
+        self.slow_nodes[node] = self._slowdown_count
 
     def find(self, key: bytes) -> Route | None:
         """Return the cached route to the range that contains `key`, or None."""
@@ -114,6 +121,10 @@ class RangeCache:
         if position == len(self._ends):
             return None
         route = self._routes[position]
+        if self.slow_nodes and route.slowdowns_seen < self._slowdown_count:
+            if route.slowdowns_seen < self.slow_nodes.get(node_of(route.leader), 0):
+                route.rotate(self.slow_nodes)
+            route.slowdowns_seen = self._slowdown_count
         return route if route.descriptor.start <= key else None
 
     def insert(self, descriptor: RangeDescriptor, leader: ReplicaId = ReplicaId(0)) -> None:
@@ -125,19 +136,35 @@ class RangeCache:
             if other.descriptor == descriptor:
                 if leader:
                     other.leader = leader
+                    other.slowdowns_seen = self._slowdown_count
                 return
+        slowdowns_seen = self._slowdown_count
         for other in overlapping:
             if other.descriptor.range_id == descriptor.range_id and not leader:
                 leader = other.leader
+                slowdowns_seen = other.slowdowns_seen
             self._by_id.pop(other.descriptor.range_id, None)
+            self._changed[other.descriptor.range_id] = None
         self._by_id[descriptor.range_id] = descriptor
-        self.change_count += 1
+        self._changed[descriptor.range_id] = None
         self.range_id_max = max(self.range_id_max, descriptor.range_id, descriptor.merged_id_max)
         is_leader_known = leader in descriptor.config.electorate
         first = bisect_right(self._ends, descriptor.start)
         replaced = slice(first, first + len(overlapping))
-        self._routes[replaced] = [Route(descriptor, leader if is_leader_known else descriptor.replicas[0])]
+        self._routes[replaced] = [
+            Route(descriptor, leader if is_leader_known else descriptor.replicas[0], slowdowns_seen)
+        ]
         self._ends[replaced] = [descriptor.end]
+
+    def take_changed(self) -> list[RangeId]:
+        """Return the ranges that have been inserted, replaced or evicted since the last call."""
+        changed = list(self._changed)
+        self._changed.clear()
+        return changed
+
+    def start_of(self, position: int) -> bytes:
+        """Return the start key of the cached range at a position in key order, which wraps around."""
+        return self._routes[position % len(self._routes)].descriptor.start if self._routes else KEY_MIN
 
     def of_range(self, range_id: RangeId) -> RangeDescriptor | None:
         """Return the cached descriptor of the range with this id, or None."""
@@ -192,8 +219,8 @@ class KvClient(Protocol):
         The call itself raises `UnavailableError` if nothing was sent. Later failures are raised by the awaitable.
         """
 
-    def ask_descriptors(self) -> None:
-        """Ask the other members for the descriptors of their replicas. Any replies are put into the cache."""
+    def ask_descriptors(self, keys: Collection[bytes]) -> None:
+        """Ask the other members for the ranges of these keys. Any replies are put into the cache."""
 
 
 class Transmissions:
@@ -256,6 +283,8 @@ class Sender:
         self._loop = asyncio.get_running_loop()
         self._asked_s = -ASK_EVERY_S
         """When the other nodes were last asked for their range descriptors, in seconds on the event loop's clock."""
+        self._unlocated: dict[bytes, None] = {}
+        """The keys about which they will be asked next."""
 
     def deadline_us(self, timeout_us: int = STATEMENT_TIMEOUT_US) -> int:
         """Return the deadline of an operation that begins now."""
@@ -441,7 +470,7 @@ class Sender:
         if rotate:
             route.rotate(self.cache.slow_nodes)
         if route.misses >= ASK_AFTER_MISSES:
-            self._ask_members()
+            self._ask_members(route.descriptor.start)
         delay_us = min(RETRY_MIN_US << min(route.misses, 10), RETRY_MAX_US)
         if self.clock.source.monotonic_us() + delay_us > deadline_us:
             raise UnavailableError(
@@ -450,16 +479,18 @@ class Sender:
             )
         await asyncio.sleep(delay_us / 1e6)
 
-    def _ask_members(self) -> None:
-        """Ask all other nodes for their range descriptors, at most once per `ASK_EVERY_S`.
+    def _ask_members(self, key: bytes) -> None:
+        """Ask all other nodes for the range of a key, at most once per `ASK_EVERY_S`.
 
         This finds a range whose cached replicas are all gone, and range 1, which cannot be looked up in the meta index
         because it holds that index.
         """
+        self._unlocated[key] = None
         now_s = self._loop.time()
         if now_s - self._asked_s >= ASK_EVERY_S:
             self._asked_s = now_s
-            self.client.ask_descriptors()
+            self.client.ask_descriptors(list(self._unlocated))
+            self._unlocated.clear()
 
     async def _look_up(self, key: bytes, deadline_us: int) -> None:
         """Look up the range of `key` in the meta index and cache it, retrying until the deadline.
@@ -469,7 +500,9 @@ class Sender:
         start = META + key + b"\0"
         while self.cache.find(key) is None:
             if self.cache.find(start) is None:  # the location of range 1 is not known yet
-                await self._wait_for_descriptors(deadline_us, "the location of range 1 is not known yet")
+                await self._wait_for_descriptor(
+                    start, deadline_us, "the location of range 1 is not known yet"
+                )
                 continue
             at = self.clock.latest()
             scan = api.SnapshotScan(at, start, META_END, limit=1, reverse=False, program=b"")
@@ -484,12 +517,14 @@ class Sender:
                 if self.cache.find(key) is not None:
                     return
             # The index lags behind a split by a transaction or two.
-            await self._wait_for_descriptors(deadline_us, f"the meta index has no range for key {key.hex()}")
+            await self._wait_for_descriptor(
+                key, deadline_us, f"the meta index has no range for key {key.hex()}"
+            )
 
-    async def _wait_for_descriptors(self, deadline_us: int, message: str) -> None:
+    async def _wait_for_descriptor(self, key: bytes, deadline_us: int, message: str) -> None:
         if self.clock.source.monotonic_us() > deadline_us:
             raise UnavailableError(message)
-        self._ask_members()
+        self._ask_members(key)
         await asyncio.sleep(RETRY_MAX_US / 1e6)
 
 

@@ -5,8 +5,11 @@ from itertools import combinations
 import pytest
 
 from tests.support.cluster.placement_world import PlaceWorld
+from txndb.cluster import descriptor_exchange
+from txndb.cluster.placement.inventory import collect_inventories
 from txndb.cluster.placement.tally import Tally
 from txndb.cluster.replicas.store import active_ranges, wake_queue
+from txndb.cluster.wire.messages import Descriptors
 from txndb.raft.types import Role
 from txndb.ranges import api
 
@@ -138,3 +141,46 @@ def test_index_finds_the_replicas_of_any_span(world):
     for start, end in combinations(keys, 2):
         expected = [one.range_id for one in descriptors if one.start < end and start < one.end]
         assert [slot.replica.range_id for slot in store.table.overlapping(start, end)] == expected
+        around = [state.descriptor for state in store.table.states_around(start)]
+        assert around[0].contains(start) and sorted(around, key=lambda one: one.start) == descriptors
+
+
+def test_descriptors_travel_in_pages_and_a_question_gets_only_one(world, monkeypatch):
+    monkeypatch.setattr(descriptor_exchange, "PAGE_SIZE", 10)
+    node = world.node(1)
+    descriptors = sorted(node.store.descriptors(), key=lambda descriptor: descriptor.start)
+    pages = []
+    send = node.send
+
+    def record(peer, item):
+        if isinstance(item, Descriptors):
+            pages.append(item.descriptors)
+        send(peer, item)
+
+    monkeypatch.setattr(node, "send", record)
+    world.run(call(world.node(2).ask_descriptors, [descriptors[20].start + b"\0", descriptors[-2].start]))
+    world.wait(1)
+    assert pages == [descriptors[20:25] + descriptors[-2:] + descriptors[:3]]
+
+    pages.clear()
+    world.run(call(world.node(2).send, node.node, Descriptors([])))  # Older releases ask like this.
+    world.wait(1)
+    assert max(map(len, pages)) == 10
+    assert [descriptor for page in pages for descriptor in page] == descriptors
+
+
+def test_inventory_of_a_span_has_only_its_replicas(world):
+    wanted = world.ranges()[5:8]
+    inventories = world.run(collect_inventories(world.node(2), [(wanted[0].start, wanted[-1].end)]))
+    assert [[report.descriptor for report in one.held] for one in inventories] == [wanted] * 3
+
+
+def test_round_of_garbage_collection_takes_the_visited_ranges_and_so_reaches_all(world):
+    garbage = world.node(1).background_tasks.garbage
+    assert len(garbage._take_visited_leaders()) == lease_count(world, 1)
+    world.wait(1)
+    assert 0 < len(garbage._take_visited_leaders()) < RANGE_COUNT // 2
+
+
+async def call(function, *arguments):
+    function(*arguments)

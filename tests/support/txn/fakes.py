@@ -98,7 +98,7 @@ class Leaseholders:
         self.ranges[left.range_id] = descriptor(left.range_id, left.start, cut, generation)
         self.ranges[RangeId(right_id)] = descriptor(right_id, cut, left.end, generation)
 
-    def ask_descriptors(self) -> None:
+    def ask_descriptors(self, keys) -> None:
         """Count the request for range descriptors without sending it, because the fake cluster has no other nodes."""
         self.asked += 1
 

@@ -42,11 +42,7 @@ class WatchedIndexes:
         if new_spans:
             recent = node.engine.recent_changes
             recent.bytes_max = min(recent.bytes_max, node.memory.working_bytes // MEMORY_DIVISOR)
-            slots = node.store.slots.values()
-            floor = max(
-                (slot.replica.state.max_applied_ts for slot in slots if slot.replica.state), default=0
-            )
-            recent.watch(new_spans, floor)
+            recent.watch(new_spans, node.engine.max_applied_ts)
 
     def on_time(self) -> None:
         recent = self._node.engine.recent_changes

@@ -142,6 +142,7 @@ class BackgroundTasks:
         self._clock_keeper.on_time()
         self._shed_leases_if_unable()  # A new round forgets which ranges have had requests, and those go first.
         self._node.store.active.begin_round()
+        self.garbage.note_visited_ranges()
         now_us = self._node.env.time.monotonic_us()
         late = now_us - self._asked_us > 2 * LIVENESS_S * 1e6
         self._asked_us = now_us

@@ -86,6 +86,7 @@ class GarbageCollector:
     def __init__(self, node: NodeRole) -> None:
         self._node = node
         self._running = False
+        self._visited: set[RangeId] = set()
         self._protected_timestamps: list[ProtectedTimestamp] | None = None
         self._slot_protections: list[ProtectedTimestamp] = []
         self._protected_timestamps_read_us = 0
@@ -105,24 +106,39 @@ class GarbageCollector:
         self._outcomes_collected: dict[RangeId, Timestamp] = {}
         """For each range: the timestamp before which its outcomes were fully collected."""
 
+    def note_visited_ranges(self) -> None:
+        """Add the ranges that periodic work visits now to the next round. Called about once a second."""
+        self._visited.update(slot.replica.range_id for slot in self._node.store.active.slots())
+
+    def _take_visited_leaders(self) -> list[Replica]:
+        self.note_visited_ranges()
+        leaders = []
+        for range_id in sorted(self._visited):
+            slot = self._node.store.slots.get(range_id)
+            if slot is None:
+                for by_range in (self._collected, self._walk_thresholds, self._outcomes_collected):
+                    by_range.pop(range_id, None)
+            elif slot.replica.is_serving:
+                leaders.append(slot.replica)
+        self._visited.clear()
+        return leaders
+
     async def collect(self) -> None:
-        """Run one round over all ranges that this node leads, unless a round is running."""
+        """Run one round over the led ranges that have been visited since the last one, unless a round is running."""
         if self._running:
             return
-        for by_range in (self._collected, self._walk_thresholds, self._outcomes_collected):
-            for range_id in by_range.keys() - self._node.store.slots.keys():
-                del by_range[range_id]
         self._running = True
         self._empty_batches_left = EMPTY_BATCHES_MAX
         try:
             await self._protect_snapshots()
-            if not any(self._node.store.leaders()):
+            leaders = self._take_visited_leaders()
+            if not leaders:
                 return
             self._protected_timestamps_read_us = self._node.clock.time.now_us()
             self._protected_timestamps = await self._read_protected_timestamps()
             await self._delete_expired_protections()
             retired = await self._read_retired()
-            for count, replica in enumerate(list(self._node.store.leaders()), 1):
+            for count, replica in enumerate(leaders, 1):
                 if not count % RANGES_PER_STEP:
                     await asyncio.sleep(PAUSE_S)
                 for span in retired:
@@ -173,8 +189,7 @@ class GarbageCollector:
         node = self._node
         now = make_timestamp(self._protected_timestamps_read_us)
         if any(0 < protected.until < now for protected in self._protected_timestamps or ()) and any(
-            replica.state is not None and replica.state.descriptor.contains(HOLDS)
-            for replica in node.store.leaders()
+            slot.replica.is_serving for slot in node.store.table.overlapping(HOLDS, HOLDS + b"\0")
         ):
             with best_effort(TimeoutError):  # the next round tries again
                 async with asyncio.timeout(METADATA_TIMEOUT_S):

@@ -20,8 +20,9 @@ from typing import Final
 from txndb.cluster import compat
 from txndb.cluster.housekeeping.compat import VoterAdder
 from txndb.cluster.members.membership import NEXT_RANGE_KEY, take_number
+from txndb.cluster.replicas.store import Slot
 from txndb.cluster.role import NodeRole
-from txndb.encoding.keys import META_END, TABLES, decode_data_key
+from txndb.encoding.keys import META_END, TABLES, decode_data_key, table_prefix
 from txndb.errors import UnavailableError
 from txndb.primitives.ids import RangeId
 from txndb.ranges import api
@@ -98,13 +99,25 @@ class SplitQueue:
         policy = self._node.policy
         if (self._last_policy.default, self._last_policy.tables) == (policy.default, policy.tables):
             return
-        for slot in self._node.store.slots.values():
+        for slot in self._slots_with_other_zones():
             state = slot.replica.state
             if state is not None and self._last_policy.zone_at(
                 state.descriptor.start
             ).range_max_bytes > self._bytes_max(state):
                 state.unmeasured_bytes = 0
         self._last_policy = policy
+
+    def _slots_with_other_zones(self) -> list[Slot]:
+        old, new = self._last_policy, self._node.policy
+        store = self._node.store
+        if old.default != new.default:
+            return list(store.slots.values())
+        changed = (key for key in old.tables | new.tables if old.tables.get(key) != new.tables.get(key))
+        return [
+            slot
+            for table_id in changed
+            for slot in store.table.overlapping(table_prefix(table_id), table_prefix(table_id + 1))
+        ]
 
     def _bytes_max(self, state: RangeState) -> int:
         return self._node.policy.zone_at(state.descriptor.start).range_max_bytes

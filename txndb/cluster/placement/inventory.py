@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import StrEnum
 from typing import Final
 
@@ -12,10 +13,14 @@ from txndb.encoding.keys import KEY_MAX, KEY_MIN
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId, Timestamp
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.replica import Replica
+from txndb.releases.versions import Since
 from txndb.txn.gather import gather
 from txndb.txn.routing import RangeCache
 
 SUBJECT: Final = "inventory"
+
+InventoryQuestion = bool | Sequence[tuple[bytes, bytes]]
+"""The key spans whose replicas are wanted, or True for all replicas."""
 
 
 class ReplicaReport(msgspec.Struct, array_like=True):
@@ -86,12 +91,13 @@ def report_replica(replica: Replica) -> ReplicaReport:
     return report
 
 
-async def collect_inventories(node: NodeRole) -> list[Inventory]:
-    """Return the inventories of the members that answer."""
+async def collect_inventories(node: NodeRole, spans: Sequence[tuple[bytes, bytes]] = ()) -> list[Inventory]:
+    """Return the inventories of the members that answer. They may leave out the replicas outside `spans`."""
+    question = spans if spans and node.version_in_use >= Since.PARTIAL_INVENTORIES else True
     members = [node.node, *(peer for peer in node.live_peers if peer not in node.store.resources.absent)]
     answers = await gather(
         [
-            node.member_calls.ask(member, SUBJECT, question=True, answer=Inventory)
+            node.member_calls.ask(member, SUBJECT, question=question, answer=Inventory)
             for member in sorted(members)
         ]
     )

@@ -11,6 +11,7 @@ from txndb.cluster.placement.fitness import Fitness
 from txndb.cluster.placement.inventory import (
     SUBJECT,
     Inventory,
+    InventoryQuestion,
     OperationKind,
     RangeOperation,
     report_replica,
@@ -57,7 +58,7 @@ class Placement:
         self._survey_due = True
         self._probe_due = False
         self._rounds_skipped = 0
-        node.member_calls.answer(SUBJECT, bool, self._inventory)
+        node.member_calls.answer(SUBJECT, InventoryQuestion, self._inventory)
 
     def _is_enabled(self) -> bool:
         node = self._node
@@ -146,9 +147,14 @@ class Placement:
         self._rounds_skipped = self._rounds_skipped + 1 if skips else 0
         return skips
 
-    async def _inventory(self, _: bool) -> Inventory:
+    async def _inventory(self, question: InventoryQuestion) -> Inventory:
+        store = self._node.store
+        if isinstance(question, bool):
+            slots = list(store.slots.values())
+        else:
+            slots = list(dict.fromkeys(slot for span in question for slot in store.table.overlapping(*span)))
         held = []
-        for slot in list(self._node.store.slots.values()):
+        for slot in slots:
             held.append(report_replica(slot.replica))
             if not len(held) % REPORTS_PER_TURN:
                 await asyncio.sleep(0)

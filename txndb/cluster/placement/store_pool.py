@@ -24,7 +24,7 @@ from txndb.cluster.placement.load import DIFFERENCE_US_MIN, Level, RangeLoad
 from txndb.cluster.placement.tally import Tally, group_of
 from txndb.cluster.policy import DecommissionStage
 from txndb.cluster.role import NodeRole
-from txndb.cluster.wire.messages import Descriptors, Member, PolicyNews, Report
+from txndb.cluster.wire.messages import Member, PolicyNews, Report
 from txndb.primitives.ids import NodeId, RangeId
 from txndb.raft.quorum import majority_value
 from txndb.ranges.descriptor import node_of
@@ -92,7 +92,7 @@ class StorePool:
             node.send(sender, PolicyNews(node.policy))
         if sender in node.store.resources.absent:
             node.store.on_peer_returned(sender)
-            node.send(sender, Descriptors(node.store.descriptors()))
+            node.descriptor_exchange.send_all(sender)
             return True
         return before is None or report.available > before.available
 
@@ -104,7 +104,7 @@ class StorePool:
             store.on_peer_returned(sender)
         cache = self._node.sender.cache
         if not report.is_slow:
-            cache.slow_nodes.discard(sender)
+            cache.slow_nodes.pop(sender, None)
         elif sender not in cache.slow_nodes:
             cache.avoid(sender)
         if report.is_disk_stalled:

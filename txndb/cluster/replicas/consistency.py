@@ -32,6 +32,7 @@ COLLECT_S: Final = 5.0
 """Followers get this long, plus twice the leader's own time, to compute their checksums."""
 ASK_EVERY_S: Final = 0.2
 SUBJECT: Final = "checksum"
+RANDOM_POSITIONS: Final = 2**32
 
 
 class ChecksumRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -64,7 +65,7 @@ class ConsistencyChecker:
         self._checksums: dict[RangeId, tuple[int, asyncio.Task[bytes]]] = {}
         """For each range, the log index of its latest checksum command, and the task that computes that checksum."""
         self._began_us = node.env.time.monotonic_us()
-        self._last_range_id = RangeId(0)
+        self._next_key: bytes | None = None
         self.checking: set[RangeId] = set()
         self.checked_count = self.differing_count = self.quarantined_count = 0
         node.member_calls.answer(SUBJECT, ChecksumRequest, self._answer)
@@ -76,16 +77,19 @@ class ConsistencyChecker:
         now_us = node.env.time.monotonic_us()
         if not every_us or self.checking or (now_us - self._began_us) * lease_count < every_us:
             return
-        leaders = list(node.store.leaders())
-        if not leaders:
+        if self._next_key is None:
+            # Start at a random range: otherwise a node that restarts often would never reach the last one.
+            self._next_key = node.sender.cache.start_of(node.env.rand.randrange(RANDOM_POSITIONS))
+        replicas = (
+            node.store.slots[state.range_id].replica
+            for state in node.store.table.states_around(self._next_key)
+        )
+        replica = next((replica for replica in replicas if replica.is_serving), None)
+        if replica is None or (holder := replica.leaseholder) is None:
             return
-        # Start at a random range: otherwise a node that restarts often would never reach the last one.
-        last = self._last_range_id or leaders[node.env.rand.randrange(len(leaders))].range_id
-        replica = next((leader for leader in leaders if leader.range_id > last), leaders[0])
         self._began_us = now_us
-        self._last_range_id = replica.range_id
-        holder = replica.leaseholder
-        if holder is not None and holder.may_change() and len(replica.raft.config.voters) > 1:
+        self._next_key = holder.state.descriptor.end
+        if holder.may_change() and len(replica.raft.config.voters) > 1:
             with suppress(UnavailableError):
                 node.store.propose(replica, ChecksumCommand(holder.term, holder.state.descriptor.generation))
 

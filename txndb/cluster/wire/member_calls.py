@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from types import UnionType
 from typing import Final, Protocol, TypeVar
 
 import msgspec
@@ -44,7 +45,9 @@ class MemberCalls:
         self._node = node
         self._handlers: dict[str, Callable[[bytes], Awaitable[object]]] = {}
 
-    def answer(self, subject: str, question_type: type[T], handler: Callable[[T], Awaitable[object]]) -> None:
+    def answer(
+        self, subject: str, question_type: type[T] | UnionType, handler: Callable[[T], Awaitable[object]]
+    ) -> None:
         """Register the handler of a subject."""
         self._handlers[subject] = lambda encoded: handler(msgspec.msgpack.decode(encoded, type=question_type))
 

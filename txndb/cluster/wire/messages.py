@@ -98,10 +98,12 @@ class Members(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):
     members: list[Member]
 
 
-class Descriptors(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
+class Descriptors(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False, omit_defaults=True):
     """Range descriptors for the receiver's routing cache. An empty list asks for the receiver's own descriptors."""
 
     descriptors: list[RangeDescriptor]
+    wanted: tuple[bytes, ...] = ()
+    """The keys that a question is about. Releases before 0.22 ignore them, and answer with all their descriptors."""
 
 
 class SessionMessage(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False):

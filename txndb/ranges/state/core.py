@@ -58,6 +58,7 @@ class RangeState:
         self.applied_index = applied.index
         self.applied_term = applied.term
         self.max_applied_ts = applied.max_applied_ts
+        engine.max_applied_ts = max(engine.max_applied_ts, applied.max_applied_ts)
         self.prepares: dict[bytes, PreparedAttempt] = {}
         self.pages = PageCache()
         self.measured_bytes = 0
@@ -154,6 +155,8 @@ class RangeState:
             mvcc.write_all(batch, writes, at)
         if at > self.max_applied_ts:
             self.max_applied_ts = at  # replicated, so that every later leader goes above it (T4)
+            if at > self.engine.max_applied_ts:
+                self.engine.max_applied_ts = at
 
     def invalidate_caches(self, lowest: bytes, highest: bytes, written: list[bytes] | None = None) -> None:
         """Invalidate the cached pages of the `written` keys.

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
+from itertools import takewhile
 
 from sortedcontainers import SortedDict
 
 from txndb.cluster.replicas.snapshots import IncomingSnapshot
+from txndb.encoding.keys import KEY_MIN
 from txndb.errors import InternalError
 from txndb.primitives.ids import RangeId
 from txndb.raft.types import Ready
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.replica import Replica
+from txndb.ranges.state import RangeState
 from txndb.storage.raftlog import ReplicaLog
 
 
@@ -153,6 +157,19 @@ class ReplicaTable:
         first = next(self._by_start.irange(maximum=start, reverse=True), start)
         slots = (self._by_start[key] for key in self._by_start.irange(first, end, inclusive=(True, False)))
         return [slot for slot in slots if slot.replica.state and slot.replica.state.descriptor.end > start]
+
+    def states_from(self, key: bytes) -> Iterator[RangeState]:
+        """Yield the states of the replicas that end after `key`, in key order."""
+        first = next(self._by_start.irange(maximum=key, reverse=True), key)
+        for start in self._by_start.irange(first):
+            state = self._by_start[start].replica.state
+            if state is not None and state.descriptor.end > key:
+                yield state
+
+    def states_around(self, key: bytes) -> Iterator[RangeState]:
+        """Like `states_from`, but go on with the replicas before `key`."""
+        yield from self.states_from(key)
+        yield from takewhile(lambda state: state.descriptor.end <= key, self.states_from(KEY_MIN))
 
     def is_claimed_by_other(self, slot: Slot, descriptor: RangeDescriptor) -> bool:
         """Return whether another replica on this node occupies any of the descriptor's keys (invariant 4)."""
