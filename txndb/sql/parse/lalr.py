@@ -39,6 +39,9 @@ _PAREN: Final = frozenset(("LPAR",))
 _UNITS: Final = frozenset(("YEAR", "MONTH", "DAY", "HOUR", "MINUTE", "SECOND"))
 
 _CONSTANTS: Final = frozenset(("INTEGER", "NUMERIC", "STRING", "PARAM", "NULL", "TRUE", "FALSE"))
+_OPERAND_STARTS: Final = words(
+    "IDENT LPAR ARRAY CASE CAST COLLATION LEFT RIGHT LOCALTIME LOCALTIMESTAMP SESSION_USER SYSTEM_USER USER"
+)
 _AFTER_CONSTANT: Final = frozenset(("COMMA", "RPAR"))
 _NOTHING: Final[dict[str, Any]] = {}
 
@@ -277,7 +280,7 @@ def _begins_xml_operand(tokens: list[Token], at: int) -> bool:
     kind = tokens[at + 1].kind
     if kind in UNRESERVED:
         return kind not in ("AT", "BETWEEN", "OPERATOR")
-    return kind in _CONSTANTS or kind in ("IDENT", "LPAR", "CASE", "CAST", "LEFT", "RIGHT")
+    return kind in _CONSTANTS or kind in _OPERAND_STARTS or kind.startswith("CURRENT_")
 
 
 def _kind(tokens: list[Token], at: int, row: dict[str, int]) -> str:

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, TypeVar
 
+import msgspec
+
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
@@ -31,6 +33,7 @@ from txndb.sql.plan.expr import (
     Grouping,
     Param,
     Untyped,
+    WindowCall,
     columns_of,
     is_volatile,
     walk,
@@ -138,6 +141,21 @@ def as_output(key: Expr, outputs: list[Expr]) -> Expr:
     if not is_constant or any(key is output for output in outputs):
         return key
     return next((output for output in outputs if output == key), key)
+
+
+def with_window_keys_as_outputs(exprs: list[Expr], outputs: list[Expr]) -> list[Expr]:
+    """Let each constant by which a window is partitioned or sorted stand for the first of `outputs` that equals it."""
+
+    def rewrite(node: Expr) -> Expr | None:
+        if not isinstance(node, WindowCall):
+            return None
+        return msgspec.structs.replace(
+            node,
+            partition=tuple(as_output(key, outputs) for key in node.partition),
+            order=tuple((as_output(key, outputs), *direction) for key, *direction in node.order),
+        )
+
+    return transform_all(exprs, rewrite)
 
 
 def _refuse_missing_direct(binder: ExprBinder, keys: list[Expr], sets: list[list[int]]) -> None:

@@ -17,7 +17,12 @@ from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.query.current_of import hidden_keys
 from txndb.sql.binder.query.from_clause import bind_from
-from txndb.sql.binder.query.grouping import as_output, compute_virtual_keys, group
+from txndb.sql.binder.query.grouping import (
+    as_output,
+    compute_virtual_keys,
+    group,
+    with_window_keys_as_outputs,
+)
 from txndb.sql.binder.query.grouping_sets import (
     all_keys,
     grouping_sets,
@@ -615,6 +620,7 @@ class SelectBinder:
         exprs = [target.expr for target in targets] + exprs[len(targets) :]  # a key may have become text
         if sets is not None:
             keys = [as_output(key, exprs[: len(targets)]) for key in keys]
+            exprs = with_window_keys_as_outputs(exprs, [*exprs[: len(targets)], *keys])
         if resolver := self.st.resolving(self.select):
             bound = {node: node for node in reversed(nodes)}  # Each key maps to its first occurrence.
             resolver.duplicates |= {

@@ -40,7 +40,9 @@ DEFERRALS: Final = {"": "", "IMMEDIATE": "i", "DEFERRED": "d"}
 async def add_foreign_key(
     c: DdlContext, table: TableDesc, node: ast.ForeignKey, name: str, key_id: int, *, empty: bool = False
 ) -> TableDesc:
-    """Return the table with the foreign key added. Its rows are validated unless it is empty or the key is NOT VALID.
+    """Return the table with the foreign key added. Its rows are validated unless the key is NOT VALID, which has
+    no effect in a table that is being created, and so is `empty`.
+
     The referenced table does not change, so foreign keys to it can be created side by side (rule D10)."""
     c.needs("foreign keys", node.pos)
     parent = _parent(c, table, node)
@@ -68,7 +70,7 @@ async def add_foreign_key(
         "f" if node.match == "FULL" else "s",
         deleted,
         DEFERRALS[node.deferral],
-        node.valid and node.enforced,
+        (node.valid or empty) and node.enforced,
         enforced=node.enforced,
         has_period=node.has_period,
     )
