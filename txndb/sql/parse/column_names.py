@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from types import MappingProxyType
 
 from txndb.sql.parse import ast
+from txndb.sql.types.core import USER_TYPES, type_by_oid
 
 SubqueryNames = Mapping[int, str]
 """The name of the column of each scalar subquery that has been bound, by the `id` of its syntax."""
@@ -42,13 +43,15 @@ def _figured_name(node: ast.Expr, subqueries: SubqueryNames) -> tuple[str, bool]
             return "", False
         case ast.ColumnRef():
             return node.parts[-1], True
+        case ast.Star(qualifier=(*_, relation)):
+            return relation, True
         case ast.FunctionCall():
             return node.name[-1], True
         case ast.SqlValueFunction():
             return node.name, True
         case ast.Cast():
             inner, good = _figured_name(node.arg, subqueries)
-            return (inner, True) if good else (node.type.name, False)
+            return (inner, True) if good else (_type_name(node.type), False)
         case ast.Case():
             inner, good = (
                 _figured_name(node.otherwise, subqueries) if node.otherwise is not None else ("", False)
@@ -71,3 +74,11 @@ def _figured_name(node: ast.Expr, subqueries: SubqueryNames) -> tuple[str, bool]
         case ast.ScalarSubquery():
             return subqueries.get(id(node.query)) or _first_name(node.query), True
     return "", False
+
+
+def _type_name(node: ast.TypeName) -> str:
+    """Return a type's canonical name, also if the node was rebuilt from the catalog and has the SQL spelling."""
+    if not 0 < node.oid < USER_TYPES:
+        return node.name
+    found = type_by_oid(node.oid)
+    return (type_by_oid(found.element) if node.name.endswith("[]") else found).name

@@ -52,8 +52,14 @@ _PATTERNS: Final = {
         r"42804 instead of success: cannot compare dissimilar column types"
         r"|42883 instead of success: operator does not exist: .*WITHIN GROUP \(ORDER BY \("
     ),
-    "a default of SQL/JSON cannot read an outer column": (
-        r"42804 instead of success: can only specify a constant.* DEFAULT .*outside\."
+    "a default of SQL/JSON cannot read an outer column or have a subquery": (
+        r"42804 instead of success: can only specify a constant.* DEFAULT .*(outside\.|\(SELECT )"
+    ),
+    "PostgreSQL converts a boolean default of SQL/JSON wrongly": (
+        r"(other rows|42846 instead of success): .*json_(value|query|table)\(.* DEFAULT (TRUE|FALSE) ON "
+    ),
+    "PostgreSQL marks a child's new column as NOT NULL despite NO INHERIT": (
+        r"(other rows|success instead of 23502): .*ALTER TABLE .* ADD [^;]*NOT NULL NO INHERIT"
     ),
     "the options of RESET are checked although the table is missing": (
         r"42601 instead of success: RESET must not include values .*IF EXISTS"

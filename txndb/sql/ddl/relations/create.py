@@ -400,13 +400,13 @@ def add_sequence(
         name = options.name.name
         c.check_name_free(table.schema_id, name)
     made = c.owned(SequenceDesc(sequence_id, c.info.database_id, table.schema_id, name, column.type_oid))
-    made = replace(
-        made, max_value=LIMITS[column.type_oid], owner_table_id=table.id, owner_position=column.position
-    )
+    made = replace(made, max_value=LIMITS[column.type_oid])
     if isinstance(table, TableDesc):
         made = replace(made, recorded=copied(table.recorded, "relpersistence"))
     if options is not None:
         made = with_options(c, made, options, new=True)
+    # As in PostgreSQL, OWNED BY among the options cannot take the sequence from its column.
+    made = replace(made, owner_table_id=table.id, owner_position=column.position)
     return replace(column, default=next_value(sequence_id), sequence_id=sequence_id, not_null=True), made
 
 
