@@ -87,6 +87,9 @@ _PATTERNS: Final = {
     "a foreign key with PERIOD cannot refer to an exclusion constraint": (
         r"42830 instead of success: there is no unique constraint .*EXCLUDE .*, PERIOD "
     ),
+    "PostgreSQL does not notice that a partition key with an XML function is constant": (
+        r"42P17 instead of success: a partition key cannot be constant.*PARTITION BY .*XML"
+    ),
     "an empty slice can be assigned": r"success instead of 2202E: .*\[[^\]]*:[^\]]*\] = ",
     "VARIADIC needs a variadic function": r"42804 instead of success: VARIADIC argument must be an array",
     "a function in FROM runs although another table is empty": (

@@ -26,7 +26,7 @@ from txndb.sql.catalog.inheritance import children_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.parse import ast
 from txndb.sql.plan.canonical import canonical, late_constants
-from txndb.sql.plan.expr import And, Expr, columns_of, conjuncts
+from txndb.sql.plan.expr import And, Const, Expr, columns_of, conjuncts
 from txndb.sql.types.core import BOOL
 
 
@@ -128,6 +128,7 @@ def _describes_canonically(target: UniqueKey, index: UniqueKey) -> bool:
         return False
     target = target.mapped(canonical)
     index = index.mapped(canonical)
+    index = index._replace(conditions=tuple(part for part in index.conditions if part != Const(BOOL, True)))
     return _has_keys(target, index) and _implies_predicate(target, index)
 
 
