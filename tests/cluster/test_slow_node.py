@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.clock import TimeSource
 from txndb.cluster.loop_watch import PROBLEM, LoopWatch
+from txndb.cluster.placement.fitness import Fitness
 
 PERIOD_US = 50_000
 
@@ -81,3 +84,19 @@ def test_node_that_resumes_does_not_count_its_suspension_as_silence_of_its_peers
         node.clock_keeper.watch.silent_since_us[peer] = node.env.time.monotonic_us()
     world.wait(6)
     assert node.health.present() == {1, 2, 3} and node.health.quorum_error() is None
+
+
+def test_unfit_followers_do_not_leave_the_election_to_their_silent_leader(monkeypatch):
+    world = LeaseWorld()
+    world.at(2, "CREATE TABLE t (k int PRIMARY KEY)")
+    world.wait(1)
+    update = Fitness._update_probation
+    monkeypatch.setattr(
+        Fitness,
+        "_update_probation",
+        lambda self, is_failing, now_us: update(self, self._node.node != 1, now_us),
+    )
+    world.wait(1)
+    assert world.node(2).store.resources.unfit == {2, 3} and world.node(1).store.leads_first_range()
+    world.network.forget_connections(1, Random(1))
+    world.run(world.node(2).sender.describe(b"", world.node(2).sender.deadline_us()), bound_s=1.8)

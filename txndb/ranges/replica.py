@@ -639,7 +639,8 @@ class Replica:
         if not room.unfit or raft.role is Role.LEADER or node_of(self.replica_id) not in room.unfit:
             return False
         others = {node_of(voter) for voter in raft.config.voters if voter != raft.leader}
-        has_fit_voter = bool(others - room.unfit - room.absent)
+        # A leader that is gone has been forgotten, and is among the others.
+        has_fit_voter = not all(map(room.peers.is_down, others - room.unfit))
         return has_fit_voter and now_us < raft.deadline_us + 2 * raft.options.election_max_us
 
     def on_time(self) -> None:
