@@ -626,7 +626,11 @@ def _add_falling_bound(options: WorldOptions, rng: Random, request: Request) -> 
 
 
 def _add_regions(options: WorldOptions, rng: Random, request: Request) -> WorldOptions:
-    """Put the machines into three regions. A round trip stays well below the election timeout."""
+    """Put the machines into three regions. A round trip stays well below the election timeout.
+
+    With one entry in each append, a commit can then outlast a shortened catalog lease. The application, which accepts
+    no such abort without a fault, therefore gets the lease of production.
+    """
     most_us = min(REGION_DELAY_US_MAX, options.raft.election_min_us // 10)
     a, b, c = (rng.randrange(most_us // 5, most_us) for _ in range(3))
     faults = [kind for category, kind in REGION_FAULTS.items() if category in request.used]
@@ -634,6 +638,7 @@ def _add_regions(options: WorldOptions, rng: Random, request: Request) -> WorldO
         options,
         network=replace(options.network, regions_us=((0, a, b), (a, 0, c), (b, c, 0))),
         fault_kinds=(*options.fault_kinds, *faults * REGION_FAULT_WEIGHT),
+        catalog_lease_us=CATALOG_LEASE_US if options.workload == "application" else options.catalog_lease_us,
     )
 
 
