@@ -41,7 +41,7 @@ _PATTERNS: Final = {
     ),
     "ALTER INDEX has only the actions for indexes": r"42601 instead of success: .*ALTER INDEX",
     "the key words of PostgreSQL 16 to 18 are not quoted": (
-        r"other rows: .*(TABLE|TO|INDEX|EXISTS) (json_\w+|merge_action)"
+        r"other rows: .*(TABLE|TO|INDEX|EXISTS|TEMP|TEMPORARY|UNLOGGED) (json_\w+|merge_action)"
     ),
     "the signature length of a GiST index is not stored": r"other rows: .*siglen.* FROM pg_index [^;]*;$",
     "PostgreSQL asks for a column definition list only when it calls the function": (

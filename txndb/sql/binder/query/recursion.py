@@ -165,7 +165,7 @@ def _check(plan: Logical, recursion: Recursion, body: ast.QueryBody) -> bool:
         return plan.number == recursion.number
     found = [_check(child, recursion, body) for child in plan.inputs()]
     what = ""
-    if isinstance(plan, Aggregation) and any(found):
+    if isinstance(plan, Aggregation) and plan.aggregates and any(found):
         message = "aggregate functions are not allowed in a recursive query's recursive term"
         calls = (node for node in nodes_in(body) if isinstance(node, ast.FunctionCall) and node.pos)
         place = min((call.pos for call in calls if fns.is_aggregate(call.name[-1])), default=0)
