@@ -262,6 +262,13 @@ class GrammarTrial(Trial):
             )  # PostgreSQL checks a function's body when it runs.
         if not reason and not self._is_committed and self._is_unspecified(case, script, verdict):
             reason = UNSPECIFIED
+        if (
+            not reason
+            and self._is_committed
+            and Counter(verdict.expected.rows) == Counter(verdict.actual.rows)
+        ):
+            # The case cannot be repeated, which would tell whether the rows are ties.
+            reason = UNSPECIFIED if verdict.kind == "other rows" else ""
         return replace(verdict, kind=EXCLUDED, reason=reason, actual=Reply()) if reason else verdict
 
     def _is_unspecified(self, case: Case, script: Sequence[Statement], verdict: Verdict) -> bool:
