@@ -32,7 +32,7 @@ def test_mvcc_history_pages_of_any_size_return_each_version_exactly_once():
         found, start, first_at = [], b"a", at
         while start:
             period = history.Period(since, whole, first_at)
-            page, start, first_at = history.page(engine, start, b"c", at, period, rng.randint(1, 20))
+            page, start, first_at, _ = history.page(engine, start, b"c", at, period, rng.randint(1, 20))
             found += page
         assert found == sorted(expected, key=lambda v: (v[0], -v[1]))
 

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.support.cluster.placement_world import PlaceWorld
+from tests.support.waiting import do_nothing
 from txndb.errors import UnavailableError
 from txndb.ranges import api
 from txndb.ranges.leaseholder import Leaseholder
@@ -17,7 +18,7 @@ FOLLOWER, BOUNDED = (
 
 @pytest.fixture(autouse=True)
 def disable_mvcc_gc(monkeypatch):
-    monkeypatch.setattr("txndb.cluster.housekeeping.garbage.GarbageCollector._versions", lambda *_: None)
+    monkeypatch.setattr("txndb.cluster.housekeeping.garbage.GarbageCollector._collect_versions", do_nothing)
 
 
 def test_isolated_follower_serves_reads_after_a_read_unquiesced_its_range():

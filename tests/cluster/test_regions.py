@@ -5,6 +5,7 @@ outage.
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.waiting import do_nothing
 from txndb.resources.limits import CATALOG_LEASE_US
 from txndb.sim.machine.network import NetworkOptions
 
@@ -22,7 +23,7 @@ FOLLOWER = "SELECT v FROM t AS OF SYSTEM TIME follower_read_timestamp() WHERE k 
 @pytest.fixture(autouse=True)
 def as_in_production(monkeypatch):
     monkeypatch.setattr("tests.support.cluster.lease_world.LEASE_US", CATALOG_LEASE_US)
-    monkeypatch.setattr("txndb.cluster.housekeeping.garbage.GarbageCollector._versions", lambda *_: None)
+    monkeypatch.setattr("txndb.cluster.housekeeping.garbage.GarbageCollector._collect_versions", do_nothing)
 
 
 def multi_region_cluster(nodes=3):

@@ -97,5 +97,6 @@ def test_decoded_changes_do_not_depend_on_page_and_buffer_sizes(monkeypatch):
     monkeypatch.setattr(sorting, "WINDOW_BYTES", 200)
     monkeypatch.setattr(epochs, "EPOCHS_MAX", 2)
     assert changes(world, verb="peek") == expected
-    world.node(1).engine.recent_changes.bytes_max = 0
+    for extent in world.node(1).engine.extents:
+        extent.changes.forget_oldest(len(extent.changes.keys))
     assert changes(world, verb="peek") == changes(world) == expected

@@ -11,7 +11,7 @@ from txndb.pgwire import frontend
 from txndb.sql.replication.positions import current_lsn
 from txndb.sql.replication.sorting import SortedChanges
 from txndb.sql.types.lsn import format_lsn
-from txndb.storage.changes import ChangePage
+from txndb.storage.recent_changes import RecentChanges
 
 
 @pytest.fixture
@@ -85,7 +85,9 @@ def test_replication_stream_continues_after_a_failover_and_a_split_without_scann
     world, monkeypatch
 ):
     consumer = Consumer(world, 2).start()
-    monkeypatch.delattr(ChangePage, "_scan")
+    # A list that is too short gives None, which would start a scan, and here fails instead.
+    written_after = RecentChanges.written_after
+    monkeypatch.setattr(RecentChanges, "written_after", lambda *arguments: list(written_after(*arguments)))
     world.at(1, "INSERT INTO t VALUES (1), (6)", "ALTER TABLE t SPLIT AT VALUES (5)")
     world.hosts[0].kill()
     world.at(2, "INSERT INTO t VALUES (7), (21)")

@@ -42,7 +42,8 @@ class Server(embedded.Embedded):
     @property
     def held_bytes(self) -> int:
         """The counted memory without large values, which are released only once a second."""
-        return self.budget.bytes - self.budget.bytes_by_kind[MemoryKind.VALUE]
+        by_kind = self.budget.bytes_by_kind
+        return self.budget.bytes - by_kind[MemoryKind.VALUE] - by_kind[MemoryKind.RECENT_CHANGES]
 
     def client(self, user: str = "report") -> Raw:
         self.clients.append(Raw(self, user))

@@ -86,14 +86,13 @@ def test_simulator_tolerates_a_failed_cluster_join_while_a_members_clock_is_unsy
 def test_simulator_tolerates_a_slot_whose_creation_takes_longer_than_versions_are_kept(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    first_position, command = slots.first_position, ReplicationLink.command
+    create_slot, command = slots.create_slot, ReplicationLink.command
     delays_s, codes = [SHORT_VERSIONS_US / 1e6 + 2], []
 
-    async def delay_the_first_slot(*args: Any) -> int:
-        position = await first_position(*args)
+    async def delay_the_first_slot(*args: Any, **options: Any) -> Any:
         if delays_s:
             await asyncio.sleep(delays_s.pop())
-        return position
+        return await create_slot(*args, **options)
 
     async def note_errors(link: ReplicationLink, text: str) -> Any:
         try:
@@ -102,7 +101,7 @@ def test_simulator_tolerates_a_slot_whose_creation_takes_longer_than_versions_ar
             codes.append((text.split()[0], error.code))
             raise
 
-    monkeypatch.setattr(slots, "first_position", delay_the_first_slot)
+    monkeypatch.setattr(slots, "create_slot", delay_the_first_slot)
     monkeypatch.setattr(ReplicationLink, "command", note_errors)
     drawn = Request(workload="unique-ids", faults="none", nodes=3, seconds=7.0).options(1)
     report, _ = run_options(msgspec.structs.replace(drawn, streams=True, clients=1), NODE_PARTS)

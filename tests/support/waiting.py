@@ -17,3 +17,7 @@ def wait_until(condition, bound_s=60):
                 return
         assert time.monotonic() < deadline_s
         time.sleep(PAUSE_S)
+
+
+async def do_nothing(*_):
+    """Stands in for background work that a test turns off."""

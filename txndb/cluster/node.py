@@ -286,6 +286,7 @@ class Node:
         for member in load_members(self.engine):
             if self.policy.stage(member.node) is not DecommissionStage.DECOMMISSIONED:
                 self.membership.add(member)
+        self.background_tasks.extent_keeper.start()
         self.env.transport.start(self.node, self.incarnation, self.cluster_id, self)
         self.store.wake_queue.sweep()
         self.background_tasks.start()
@@ -613,6 +614,7 @@ class Node:
     def on_serving(self, replica: Replica) -> None:
         if replica.state is not None:
             self.cache.insert(replica.state.descriptor, replica.replica_id)
+            replica.state.measure_again()  # A follower does not split a range that is too large.
             # The previous leader may not have published the descriptor.
             self.background_tasks.index.publish(replica.state.descriptor)
 

@@ -422,5 +422,4 @@ class SqlNode:
             self.columnar.on_time()
             self.adopter.on_time()
             self.collations.on_time()
-            self._feed.watched.on_time()
             self.replication.on_time()

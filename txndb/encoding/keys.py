@@ -530,6 +530,11 @@ def is_transient_version(engine_key: bytes) -> bool:
     return decoded is not None and decoded[1] == TRANSIENT_INDEX_ID
 
 
+def may_have_transient_version(engine_keys: Sequence[bytes]) -> bool:
+    """A quick test that is true at least if `is_transient_version` holds for any of the keys."""
+    return _ESCAPED_TRANSIENT_ID in b"".join(engine_keys)
+
+
 def index_span_of(key: bytes) -> tuple[bytes, bytes] | None:
     """Return the key span of an index that contains a key, or None if the key belongs to no index."""
     decoded = decode_table_prefix(key)

@@ -110,7 +110,8 @@ class SplitCommand(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False
 class GcCommand(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
     """Raise the GC threshold, and delete the versions in [start, end) that no read at or above it can see.
 
-    To bound the work, it deletes at most `rows_max` versions, and stops soon after examining `examined_max`.
+    To bound the work, it deletes at most `rows_max` versions, and stops soon after examining `examined_max`. From
+    cluster version 22 on, its span is empty, and `RemoveVersionsCommand` does the deleting.
     """
 
     term: int
@@ -123,7 +124,7 @@ class GcCommand(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
     bytes_max: int = 0
     """If set, it also stops soon after reading this many bytes of values. Since cluster version 12."""
     due_ts: int = 0
-    """The leaseholder's `RangeState.gc_due_ts`. It is only a hint, which releases before 0.12 ignore."""
+    """A hint of releases 0.12 to 0.21 about when to scan the range again."""
 
 
 class OutcomeGcCommand(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=False):
@@ -268,6 +269,20 @@ class RevokeLocksCommand(msgspec.Struct, frozen=True, array_like=True, tag=33, g
     """Whether it concerns all nodes except `gateways`, instead of those."""
 
 
+class RemoveVersionsCommand(msgspec.Struct, frozen=True, array_like=True, tag=34, gc=False):
+    """Raise the GC threshold, and delete versions that no read at or above it can see. Since cluster version 22.
+
+    The leader has found them, so applying the command reads nothing (rule Z4).
+    """
+
+    term: int
+    generation: int
+    threshold: Timestamp
+    versions: list[bytes]
+    """Their engine keys."""
+    size_bytes: int
+
+
 Command = (
     OnePhaseCommand
     | PrepareCommand
@@ -291,6 +306,7 @@ Command = (
     | ForgetManyCommand
     | SettleCommand
     | RevokeLocksCommand
+    | RemoveVersionsCommand
 )
 
 _encoder = msgspec.msgpack.Encoder()

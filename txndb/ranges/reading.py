@@ -195,8 +195,8 @@ class ReplicaReader:
         if period.since < self.state.gc_threshold:
             return api.TOO_OLD
         unchanged = not period.whole and self.state.max_applied_ts <= period.since
-        versions, resume, first_at = (
-            ([], b"", request.at)
+        versions, resume, first_at, _ = (
+            history.Page([], b"", request.at, 0)
             if unchanged
             else history.page(
                 self.state.engine, request.start, end, request.at, period, request.limit or history.PAIRS_MAX

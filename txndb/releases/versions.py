@@ -266,6 +266,8 @@ class Since:
     """Quiescent ranges keep their leases through heartbeats between nodes (rule Z2)."""
     PARTIAL_INVENTORIES: Final = 22
     """A node can be asked for its replicas in some key spans only."""
+    EXTENTS: Final = 22
+    """A store records where it has changed, and garbage collection names the versions that it removes (rule Z4)."""
     CANONICAL_ARBITERS: Final = 22
     """A stored ON CONFLICT may spell its index differently, or select it by a parameter."""
     IMMUTABLE_BODIES: Final = 22

@@ -18,6 +18,7 @@ from txndb.cluster.columnar import copies, copy, stages, tasks
 from txndb.cluster.feed import rounds, walsender
 from txndb.cluster.members import failure_detector
 from txndb.cluster.replicas import receiving, sending, snapshots
+from txndb.primitives.ids import make_timestamp
 from txndb.ranges.leaseholder import locking_reads
 from txndb.sim.broken.variants import Variant
 from txndb.sim.lock_races import HASTY_DROPS, LATE_ANSWERS
@@ -30,7 +31,7 @@ from txndb.sql.executor.modify import modify_table
 from txndb.sql.replication import epochs, slots, sorting
 from txndb.sql.session.advisory import table as advisory
 from txndb.sql.workers import concurrent_index
-from txndb.storage import changes, recent_changes
+from txndb.storage import changes, extents, recent_changes
 from txndb.txn.buffer import sorted_run, spilled, write_buffer
 from txndb.txn.commit import committer, write_set
 from txndb.txn.locks import escalation, locking
@@ -51,7 +52,10 @@ SMALL: Final = (
     Variant(garbage, "GARBAGE_CHUNK_KEYS", 2),
     Variant(concurrent_index, "STEP_ROWS", 2),
     Variant(changes, "PAGE_CHANGES_MAX", 2),
-    Variant(recent_changes, "BYTES_MAX", 500),
+    Variant(recent_changes, "KEYS_MAX", 4),
+    Variant(extents, "LISTED_BYTES_MAX", 2_000),
+    Variant(extents, "EXTENT_BYTES", 1_000),
+    Variant(extents, "ROUNDING_TS", make_timestamp(50_000)),
     Variant(sorting, "WINDOW_BYTES", 1_000),
     Variant(epochs, "EPOCHS_MAX", 2),
     Variant(copy, "STEP_VERSIONS", 2),
@@ -100,14 +104,13 @@ SLOW_LEASES_ONE_IN: Final = 7
 """In one of this many seeds, some catalog leases are installed late (`txndb.sim.slowleases`)."""
 
 
-_first_position = slots.first_position
+_create_slot = slots.create_slot
 
 
-async def _first_position_long_ago(*arguments: Any) -> int:
+async def _create_slot_late(*arguments: Any, **options: Any) -> Any:
     """Let commits fall between a new slot's first position and its creation (rule X15)."""
-    position = await _first_position(*arguments)
     await asyncio.sleep(0.5)
-    return position
+    return await _create_slot(*arguments, **options)
 
 
 @contextmanager
@@ -119,7 +122,7 @@ def scaled(seed: int, stresses: tuple[str, ...] | None = None) -> Iterator[None]
         "pages": (PAGES, seed % (2 * ONE_IN) == 0),
         "suspicious": (SUSPICIOUS, seed % SUSPICIOUS_ONE_IN == 2),
         "slow_leases": (SLOW_LEASES, seed % SLOW_LEASES_ONE_IN == 5),
-        "slow_slots": ((Variant(slots, "first_position", _first_position_long_ago),), seed % 4 == 3),
+        "slow_slots": ((Variant(slots, "create_slot", _create_slot_late),), seed % 4 == 3),
         "pieces": (PIECES, seed % 2 == 1),
         "rounds": ((Variant(Rounds, "admit_commit", lambda self: True),), seed % 7 < 3),
         "late_answers": (LATE_ANSWERS, False),

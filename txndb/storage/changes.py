@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from txndb.encoding.keys import data_key, data_span, decode_data_key
+from txndb.encoding.keys import data_key, data_span
 from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.resources.limits import SCAN_PAGE_BYTES_MAX
 from txndb.storage import history
 from txndb.storage.mvcc import decode_value
-from txndb.storage.versioned import VersionedEngine, stamp_of
+from txndb.storage.versioned import VersionedEngine
 
 PAGE_CHANGES_MAX = 512
 
@@ -37,38 +37,19 @@ class ChangePage:
 
     def read(self, spans: Sequence[tuple[bytes, bytes]], first_at: int) -> Resume | None:
         """Read sorted spans, each within one index. Return where to continue, or None if all were read."""
-        has_scanned = False
+        pairs_left = history.PAIRS_MAX
         for start, end in spans:
-            resume = None
-            versions: Iterable[history.Version] = ()
-            listed = self._engine.recent_changes.written_after(start, self._since)
-            if listed:
-                versions = self._listed_versions(listed, data_key(start, first_at), data_span(start, end)[1])
-            elif listed is None:
-                if has_scanned:
-                    return Resume(start)
-                has_scanned = True
-                versions, resume = self._scan(start, end, first_at)
-            if resume := self._add(versions, end) or resume:
+            if pairs_left <= 0:
+                return Resume(start)
+            period = history.Period(self._since, whole=False, first_at=first_at)
+            page = history.page(self._engine, start, end, self._at, period, pairs_left)
+            if resume := self._add(page.versions, end):
                 return resume
+            if page.resume:
+                return Resume(page.resume, page.first_at)
+            pairs_left -= page.examined
             first_at = TIMESTAMP_MAX
         return None
-
-    def _scan(self, start: bytes, end: bytes, first_at: int) -> tuple[list[history.Version], Resume | None]:
-        period = history.Period(self._since, whole=False, first_at=first_at)
-        versions, key, at = history.page(self._engine, start, end, self._at, period, history.PAIRS_MAX)
-        return versions, Resume(key, at) if key else None
-
-    def _listed_versions(self, listed: list[bytes], low: bytes, high: bytes) -> Iterable[history.Version]:
-        newest = stamp_of(self._at)
-        too_old = stamp_of(self._since)
-        keys = sorted([key for key in listed if low <= key < high and newest <= key[-8:] < too_old])
-        previous_key = b""
-        for key in keys:
-            # A Raft snapshot writes versions a second time.
-            if key != previous_key and (stored := self._engine.get(key)) is not None:
-                yield (*decode_data_key(key), decode_value(stored) if stored else None)
-            previous_key = key
 
     def _add(self, versions: Iterable[history.Version], end: bytes) -> Resume | None:
         cursor = None

@@ -46,6 +46,13 @@ class WriteBatch:
         self.bytes += len(start) + len(end)
 
 
+class ForwardReader(Protocol):
+    """Anything whose pairs can be read in key order."""
+
+    def iterate(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Iterate over the (key, value) pairs with start <= key < end."""
+
+
 class Reader(Protocol):
     """The read interface of an `Engine`."""
 

@@ -9,8 +9,9 @@ import msgspec
 from txndb.encoding.keys import data_key, data_span
 from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.resources.limits import SCAN_PAGE_BYTES_MAX
-from txndb.storage.engine import Reader
 from txndb.storage.mvcc import WALK_MAX, decode_value, user_key
+from txndb.storage.versioned import VersionedEngine
+from txndb.storage.views import ChangedVersions
 
 PAIRS_MAX: Final = 2048
 """The most engine key-value pairs (row versions) that one call of `page` examines, which takes a few milliseconds."""
@@ -43,13 +44,20 @@ class HistoryPage(NamedTuple):
     """The next page's `Period.first_at`."""
 
 
-def page(
-    reader: Reader, start: bytes, end: bytes, at: int, period: Period, pairs_max: int
-) -> tuple[list[Version], bytes, int]:
-    """Read one page of the versions in [start, end) that `period` selects, with timestamps up to `at`.
+class Page(NamedTuple):
+    """A page of versions as the engine yields it."""
 
-    Return the versions, the next page's start key (b"" after the last page), and the `Period.first_at` for that page.
-    """
+    versions: list[Version]
+    resume: bytes
+    """The next page's start key, or b"" after the last page."""
+    first_at: int
+    """The next page's `Period.first_at`."""
+    examined: int
+
+
+def page(engine: VersionedEngine, start: bytes, end: bytes, at: int, period: Period, pairs_max: int) -> Page:
+    """Read one page of the versions in [start, end) that `period` selects, with timestamps up to `at`."""
+    reader = engine if period.whole else ChangedVersions(engine, period.since)
     found: list[Version] = []
     high = data_span(start, end)[1]
     pairs = reader.iterate(data_key(start, min(at, period.first_at)), high)
@@ -65,7 +73,7 @@ def page(
             continue
         ts = TIMESTAMP_MAX - int.from_bytes(pair[0][-8:], "big")
         if seen >= pairs_max or size >= SCAN_PAGE_BYTES_MAX:
-            return found, user_key(raw), ts
+            return Page(found, user_key(raw), ts, seen)
         seen += 1
         if ts <= period.since:
             done = raw
@@ -73,4 +81,4 @@ def page(
         if period.since < ts <= at or (raw == done and period.whole and stored):
             found.append((user_key(raw), ts, decode_value(stored) if stored else None))
             size += len(raw) + len(stored)
-    return found, b"", at
+    return Page(found, b"", at, seen)

@@ -39,7 +39,7 @@ from txndb.encoding.rows import join_rows
 from txndb.errors import CorruptionError
 from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.resources.limits import SCAN_PAGE_BYTES_MAX, SCAN_PAGE_ROWS_MAX
-from txndb.storage.engine import PUT, Cursor, Op, Pair, Reader, WriteBatch
+from txndb.storage.engine import PUT, Cursor, ForwardReader, Op, Pair, WriteBatch
 from txndb.storage.versioned import (
     IN_HISTORY,
     LIVE_VALUE_BYTES_MAX,
@@ -118,6 +118,9 @@ class GcPage(msgspec.Struct, gc=False):
     resume_key: bytes | None
     due_ts: int
     """No threshold below this would remove more of the versions that were passed."""
+    removed_bytes: int
+    examined: int
+    read_bytes: int
 
 
 # ---- writing -------------------------------------------------------------------------------------------------------
@@ -558,7 +561,7 @@ def _walk_history_backward(history: Cursor, low: bytes, high: bytes, stamp: byte
 
 
 def gc(
-    reader: Reader,
+    reader: ForwardReader,
     batch: WriteBatch,
     start: bytes,
     end: bytes,
@@ -571,14 +574,13 @@ def gc(
     """Add deletions to `batch` for the versions in [start, end) that no read at or above `threshold_ts` can see.
 
     One call removes about `rows_max` versions and examines about `examined_max`, or `bytes_max` of values, at most.
-    Apply the batch before the next call. The result is deterministic, so all replicas remove the same versions at the
-    same log index.
+    Apply the batch before the next call. The result depends only on the pairs that `reader` shows.
     """
     if rows_max < 2:
         raise ValueError("rows_max must be at least 2")
     low, high = data_span(start, end)
     stamp = (TIMESTAMP_MAX - threshold_ts).to_bytes(8, "big")
-    removed = examined = walked = stepped = 0
+    removed = removed_bytes = examined = read_bytes = walked = stepped = tombstone_bytes = 0
     decided = b""
     tombstone = (
         b""  # the engine key of the current key's tombstone, while its older versions are being removed
@@ -589,7 +591,7 @@ def gc(
     iterator = reader.iterate(low, high)
     while (pair := next(iterator, None)) is not None:
         engine_key, stored = pair
-        bytes_max -= len(stored)
+        read_bytes += len(stored)
         if engine_key < skipped_to:
             due_stamp = max(due_stamp, engine_key[-8:])
             stepped += 1
@@ -600,15 +602,18 @@ def gc(
         raw = engine_key[:-8]
         first_raw = first_raw or raw
         # The next call starts again at the current key, so this one must not stop before it has made progress.
-        has_read_enough = bytes_max < 0 and (removed > 0 or raw != first_raw)
+        has_read_enough = read_bytes > bytes_max and (removed > 0 or raw != first_raw)
         examined += 1
         if raw != decided:
             if tombstone:
                 batch.delete(tombstone)
                 removed += 1
+                removed_bytes += tombstone_bytes
                 tombstone = b""
             if removed >= rows_max or examined > examined_max or has_read_enough:
-                return GcPage(removed, user_key(raw), timestamp_of(due_stamp))
+                return GcPage(
+                    removed, user_key(raw), timestamp_of(due_stamp), removed_bytes, examined, read_bytes
+                )
             if engine_key[-8:] < stamp:  # newer than the threshold: kept
                 due_stamp = max(due_stamp, engine_key[-8:])
                 walked += 1
@@ -619,15 +624,20 @@ def gc(
             decided = raw
             walked = 0
             tombstone = b"" if stored and not is_transient_version(engine_key) else engine_key
+            tombstone_bytes = len(engine_key) + len(stored)
             continue
         if removed >= rows_max or has_read_enough:  # the tombstone stays: it still hides older versions
-            return GcPage(removed, user_key(raw), timestamp_of(due_stamp))
+            return GcPage(
+                removed, user_key(raw), timestamp_of(due_stamp), removed_bytes, examined, read_bytes
+            )
         batch.delete(engine_key)
         removed += 1
+        removed_bytes += len(engine_key) + len(stored)
     if tombstone:
         batch.delete(tombstone)
         removed += 1
-    return GcPage(removed, None, timestamp_of(due_stamp))
+        removed_bytes += tombstone_bytes
+    return GcPage(removed, None, timestamp_of(due_stamp), removed_bytes, examined, read_bytes)
 
 
 def user_key(raw: bytes) -> bytes:

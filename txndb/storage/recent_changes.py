@@ -1,94 +1,78 @@
-"""Remembers which row versions were written lately, so that replication slots need no scan to find them (rule X5).
+"""Remembers which row versions were written lately, so that streams and backups need no scan to find them (rule X5).
 
-Only the versions' keys are kept. All slots share them, and they outlive connections.
+Each extent (`txndb.storage.extents`) has its own list. Only the versions' keys are kept, and only in memory.
 
-Invariant: in a watched span, every version in the engine whose timestamp is above the span's `floor` is listed. This
-concerns the engine and not a range, so splits, merges, Raft snapshots and lease transfers preserve it (rule X3).
+Invariant: every version in the extent whose timestamp is above the list's `floor_ts` is listed.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable
 from typing import Final
 
-from txndb.encoding.keys import data_span, index_span_of
-from txndb.primitives.ids import TIMESTAMP_MAX
-from txndb.storage.dispatcher import WriteDispatcher
-from txndb.storage.engine import PUT, Op
-
-BYTES_MAX = 16 * 1024 * 1024
-ENTRY_BYTES: Final = 100
+KEYS_MAX = 4_096
+"""An extent lists at most this many versions. If more have been written, scanning it costs little for each."""
+ENTRY_BYTES: Final = 80
 """The memory of a listed version, apart from the bytes of its key."""
-
-Span = tuple[bytes, bytes]
-
-
-class IndexChanges:
-    """The recent versions of one index, in the order in which they were written."""
-
-    def __init__(self, owner: RecentChanges, span: Span, floor: int) -> None:
-        self._owner = owner
-        self.start, self.end = data_span(*span)
-        self.floor = floor
-        self.keys: list[bytes] = []
-        self._highest_so_far: list[int] = []
-        """For each key, the highest timestamp up to it. Commits are not applied in the order of their timestamps."""
-        self._highest = floor
-
-    def record(self, op: Op) -> None:
-        """List a new version. Deletions from the engine are garbage collection, and never changes of rows."""
-        kind, key, _ = op
-        if kind == PUT and (ts := TIMESTAMP_MAX - int.from_bytes(key[-8:], "big")) > self.floor:
-            if ts > self._highest:
-                self._highest = ts
-            self.keys.append(key)
-            self._highest_so_far.append(self._highest)
-            self._owner.size_bytes += len(key) + ENTRY_BYTES
-
-    def written_after(self, since: int) -> list[bytes] | None:
-        """Return a list that includes the keys of all versions above `since`, or None if some may be forgotten."""
-        return self.keys[bisect_right(self._highest_so_far, since) :] if since >= self.floor else None
-
-    def forget_oldest(self, count: int) -> None:
-        if count:
-            self.floor = self._highest_so_far[count - 1]
-            self._owner.size_bytes -= sum(map(len, self.keys[:count])) + count * ENTRY_BYTES
-            del self.keys[:count]
-            del self._highest_so_far[:count]
 
 
 class RecentChanges:
-    """The recent versions of all watched indexes of one engine."""
+    """The recent versions of one extent, in the order in which they were written."""
 
-    def __init__(self, dispatcher: WriteDispatcher) -> None:
-        self._dispatcher = dispatcher
-        self._indexes: dict[Span, IndexChanges] = {}
+    __slots__ = ("_highest_so_far", "floor_ts", "keys", "newest_ts", "size_bytes")
+
+    def __init__(self, floor_ts: int) -> None:
+        self.floor_ts = floor_ts
+        self.newest_ts = floor_ts
+        """No version in the extent is above this."""
+        self.keys: list[bytes] = []
+        self._highest_so_far: list[int] = []
+        """For each key, a bound on the timestamps up to it. Commits are not applied in the order of their timestamps.
+        """
         self.size_bytes = 0
-        self.bytes_max = BYTES_MAX
 
-    def watch(self, index_spans: Iterable[Span], floor: int) -> None:
-        """Start watching further indexes. The engine must have no version of them above `floor`."""
-        for span in index_spans:
-            self._indexes[span] = IndexChanges(self, span, floor)
-        self._register()
+    def add(self, keys: list[bytes], newest_ts: int) -> int:
+        """List new versions, none of which is above `newest_ts`. Return by how many bytes the list has grown."""
+        if newest_ts > self.newest_ts:
+            self.newest_ts = newest_ts
+        self.keys += keys
+        self._highest_so_far += [self.newest_ts] * len(keys)
+        growth_bytes = sum(map(len, keys)) + ENTRY_BYTES * len(keys)
+        self.size_bytes += growth_bytes
+        if len(self.keys) > KEYS_MAX:
+            growth_bytes -= self.forget_oldest(len(self.keys) - KEYS_MAX // 2)
+        return growth_bytes
 
-    def unwatch(self, index_spans: Iterable[Span]) -> None:
-        for index in map(self._indexes.pop, index_spans):
-            index.forget_oldest(len(index.keys))
-        self._register()
+    def written_after(self, since: int) -> list[bytes] | None:
+        """Return a list that includes the keys of all versions above `since`, or None if some may be forgotten."""
+        return self.keys[bisect_right(self._highest_so_far, since) :] if since >= self.floor_ts else None
 
-    def _register(self) -> None:
-        self._dispatcher.set_watchers(self, self._indexes.values(), self._limit_size)
+    def forget_oldest(self, count: int) -> int:
+        """Shorten the list, and return how many bytes that has freed."""
+        if not count:
+            return 0
+        self.floor_ts = max(self.floor_ts, self._highest_so_far[count - 1])
+        freed_bytes = sum(map(len, self.keys[:count])) + ENTRY_BYTES * count
+        self.size_bytes -= freed_bytes
+        del self.keys[:count]
+        del self._highest_so_far[:count]
+        return freed_bytes
 
-    def _limit_size(self) -> None:
-        """Take memory from the busiest index, so that a bulk load does not cause scans of other tables."""
-        while self.size_bytes > self.bytes_max:
-            busiest = max(self._indexes.values(), key=lambda index: len(index.keys))
-            busiest.forget_oldest(1 + len(busiest.keys) // 4)
+    def split(self, cut: bytes) -> RecentChanges:
+        """Remove the versions from `cut` on, and return a list of them."""
+        entries = list(zip(self._highest_so_far, self.keys, strict=True))
+        right = RecentChanges(self.floor_ts)
+        right._replace([entry for entry in entries if entry[1] >= cut])
+        self._replace([entry for entry in entries if entry[1] < cut])
+        return right
 
-    def written_after(self, user_key: bytes, since: int) -> list[bytes] | None:
-        """Like `IndexChanges.written_after`, for the index that contains a key."""
-        span = index_span_of(user_key)
-        index = None if span is None else self._indexes.get(span)
-        return None if index is None else index.written_after(since)
+    def merge(self, other: RecentChanges) -> None:
+        self.floor_ts = max(self.floor_ts, other.floor_ts)
+        highest = self._highest_so_far + other._highest_so_far
+        self._replace(sorted(zip(highest, self.keys + other.keys, strict=True)))
+
+    def _replace(self, entries: list[tuple[int, bytes]]) -> None:
+        self._highest_so_far = [highest for highest, _ in entries]
+        self.keys = [key for _, key in entries]
+        self.newest_ts = max([self.floor_ts, *self._highest_so_far[-1:]])
+        self.size_bytes = sum(map(len, self.keys)) + ENTRY_BYTES * len(self.keys)

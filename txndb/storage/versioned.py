@@ -32,8 +32,8 @@ from txndb.errors import InternalError
 from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.storage.deletions import RecentDeletions
 from txndb.storage.dispatcher import WriteDispatcher
-from txndb.storage.engine import DELETE, PUT, Cursor, Engine, Op, Pair, WriteBatch
-from txndb.storage.recent_changes import RecentChanges
+from txndb.storage.engine import DELETE, DELETE_RANGE, PUT, Cursor, Engine, Op, Pair, WriteBatch
+from txndb.storage.extents import ExtentMap
 
 LIVE_VALUE_BYTES_MAX: Final = 2048
 """Up to this size, moving a value costs less than the iterator that reads and writes would need to find it.
@@ -75,9 +75,6 @@ class VersionedEngine:
         self.physical = physical
         """The engine below, in which the live rows and the history are apart."""
         self.dispatcher = WriteDispatcher()
-        self.recent_changes = RecentChanges(self.dispatcher)
-        self.max_applied_ts = 0
-        """The highest `max_applied_ts` of any replica that has been open on this engine. The replicas raise it."""
         self.migrated_end = physical.get(_MIGRATED_END_KEY) or b""
         """The data key up to which the live rows are complete, or b"" while older releases can read the store."""
         self.is_migrated = self.migrated_end == DATA_END
@@ -85,6 +82,7 @@ class VersionedEngine:
         self.moved_bytes = 0
         """The total size of the live rows that writes have moved to the history since the store was opened."""
         self.deletions = RecentDeletions(int.from_bytes(physical.get(_DELETED_TS_KEY) or b"", "big"))
+        self.extents = ExtentMap(self, physical)
 
     # ---- reading
 
@@ -127,9 +125,26 @@ class VersionedEngine:
         collection does it: without changing a key's current value, and in a batch that writes no versions. As an
         exception, the only version of a transient row's image may be deleted.
         """
-        self.physical.write(self._translate(batch) if self.migrated_end else batch)
+        translated = self._translate(batch) if self.migrated_end else self._keep_old_layout(batch)
+        if self.extents.unsaved:
+            self.extents.save(translated)
+        self.physical.write(translated)
         if self.dispatcher.groups:
             self.dispatcher.dispatch(batch)
+
+    def _keep_old_layout(self, batch: WriteBatch) -> WriteBatch:
+        """Return the batch for the engine below, in a store whose versions are all in the history."""
+        sizes: dict[bytes, int] = {}
+        for kind, key, value in batch.ops:
+            if kind == PUT and DATA <= key < DATA_END:
+                sizes[key] = len(key) + len(value)
+            elif kind == DELETE_RANGE:
+                self.extents.on_cleared(max(key, DATA), min(value, DATA_END))
+        if keys := sorted(sizes):
+            self.extents.on_written(keys, [sizes[key] for key in keys], None)
+        unchanged = WriteBatch()
+        unchanged.add(batch.ops, batch.bytes)
+        return unchanged
 
     def _translate(self, batch: WriteBatch) -> WriteBatch:
         """Return the batch for the engine below."""
@@ -156,14 +171,17 @@ class VersionedEngine:
                 if value > DATA:
                     translated.delete_range(_live_bound(key), _live_bound(value))
                     cleared.append((key, value))
+                    self.extents.on_cleared(max(key, DATA), min(value, DATA_END))
                     versions = {
                         other: stored for other, stored in versions.items() if not key <= other < value
                     }
         if versions and removes_versions:
             raise InternalError("a write batch both adds and removes single row versions")
+        replacements: dict[bytes, bytes] = {}
         for start, end in cleared:
-            if replacements := {key: versions.pop(key) for key in list(versions) if start <= key < end}:
-                self._place(translated, replacements, is_cleared=True)
+            replacements |= {key: versions.pop(key) for key in list(versions) if start <= key < end}
+        if replacements:
+            self._place(translated, replacements, is_cleared=True)
         if versions:
             self._place(translated, versions, is_cleared=False)
         return translated
@@ -180,6 +198,8 @@ class VersionedEngine:
         history_ops = batch.ops
         deleted_keys: list[bytes] = []
         tombstone_stamps: list[bytes] = []
+        sizes = [len(key) + len(versions[key]) for key in keys]
+        old_sizes: list[int] = []
         moved_bytes = 0
         previous = b""
         for key, live_key, entry in zip(keys, live_keys, entries, strict=True):
@@ -198,6 +218,10 @@ class VersionedEngine:
                 if newest_key == key:
                     history_ops.append((DELETE, key, b""))
             previous = live_key
+            if entry is None and stored and newest_stamp == stamp:
+                old_sizes.append(0)
+            else:  # A superseded value in the history is assumed to be as long as the new one.
+                old_sizes.append(len(key) + (len(entry) - 8 if entry else len(stored)))
             if not stored:
                 deleted_keys.append(live_key)
                 tombstone_stamps.append(stamp)
@@ -217,6 +241,7 @@ class VersionedEngine:
                 history_ops.append((PUT, key[:-8] + newest_stamp, entry[8:]))
                 moved_bytes += len(key) + len(entry)
         batch.add(live_ops, moved_bytes)
+        self.extents.on_written(keys, sizes, old_sizes if deleted_stamp else None)
         self.moved_bytes += moved_bytes
         if deleted_keys:
             self._record_deletions(batch, deleted_keys, timestamp_of(min(tombstone_stamps)))

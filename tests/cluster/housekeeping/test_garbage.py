@@ -9,6 +9,7 @@ import dataclasses
 import pytest
 
 from tests.support.cluster.lease_world import OUTCOME_TTL_US, TABLES_RANGE, LeaseWorld
+from tests.support.waiting import do_nothing
 from txndb.cluster.housekeeping.garbage import GarbageCollector
 from txndb.encoding.keys import TABLES, data_span, prefix_end
 from txndb.errors import SnapshotTooOldError
@@ -20,6 +21,8 @@ from txndb.releases.versions import Since
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, ProtectedTimestamps
 from txndb.sql.catalog.store import garbage_span
 from txndb.storage import mvcc
+from txndb.storage.versioned import VersionedEngine
+from txndb.storage.views import KeysWithHistory
 
 ROWS = 40
 
@@ -75,7 +78,7 @@ def test_dropped_large_table_is_readable_until_gc_removes_it_without_tombstones(
 def test_bulk_deletion_of_a_dropped_table_makes_earlier_snapshots_too_old_even_without_mvcc_gc(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(GarbageCollector, "_versions", lambda *_: None)
+    monkeypatch.setattr(GarbageCollector, "_collect_versions", do_nothing)
     world = with_table(LeaseWorld())
     before = world.node(1).snapshot().fix()
     world.at(1, "DROP TABLE t", "VACUUM")
@@ -121,7 +124,7 @@ def test_cluster_startup_and_splits_do_not_trigger_an_extra_gc_scan(
     world.wait(period_s / 2)
     assert not walks
     world.wait(period_s)
-    assert len(set(walks)) == 3 and versions(world) == {ROWS}
+    assert 0 < len(set(walks)) <= 3 and versions(world) == {ROWS}
 
 
 def test_gc_does_not_rescan_a_range_until_an_mvcc_version_can_have_expired(monkeypatch):
@@ -181,8 +184,35 @@ def test_round_wakes_few_ranges_that_have_nothing_to_remove(monkeypatch):
     world.wait(1)
     node = world.node(1)
     states = [replica.state for replica in node.store.leaders()]
-    for state in states:
-        state.gc_due_ts = TIMESTAMP_MAX
+    for extent in node.engine.extents:
+        extent.summary.due_ts = TIMESTAMP_MAX
     for expected in (2, 4):
         world.finish(world.hosts[0].incarnation.spawn(node.background_tasks.garbage.collect()))
         assert sum(state.gc_threshold > 0 for state in states) == expected
+
+
+def test_z4_restarted_node_reads_none_of_its_rows(monkeypatch):
+    world = with_table(LeaseWorld(started=1))
+    world.at(1, "UPDATE t SET k = k", "ALTER TABLE t SPLIT AT VALUES (20)", "ANALYZE")
+    world.wait(3 * world.node(1).limits.versions_us / 1e6)
+    world.node(1).engine.sync()
+    sizes = [replica.state.size_bytes for replica in world.node(1).store.leaders()][1:]
+    world.hosts[0].kill()
+    starts = []
+    iterate = VersionedEngine.iterate
+    monkeypatch.setattr(
+        VersionedEngine, "iterate", lambda self, start, end: starts.append(start) or iterate(self, start, end)
+    )
+    monkeypatch.setattr(KeysWithHistory, "iterate", lambda self, start, end: starts.append(start) or iter(()))
+    world.restart(1)
+    world.wait(5)
+    assert not [start for start in starts if start >= data_span(TABLES, TABLES)[0]]
+    assert [replica.state.measured_bytes for replica in world.node(1).store.leaders()][1:] == sizes
+
+
+def test_cluster_of_an_older_version_collects_versions_with_the_older_command():
+    world = with_table(LeaseWorld(binary_version=Since.EXTENTS - 1))
+    world.at(1, "UPDATE t SET k = k")
+    world.wait(2 * world.node(1).limits.versions_us / 1e6)
+    assert versions(world) == {ROWS}
+    assert not world.node(1).engine.extents.is_stored

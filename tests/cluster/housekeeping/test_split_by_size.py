@@ -6,11 +6,12 @@ import msgspec
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.cluster.housekeeping.split_queue import SplitQueue
-from txndb.encoding.keys import KEY_MAX, META, META_END, TABLES
+from tests.support.waiting import do_nothing
+from txndb.encoding.keys import DATA, KEY_MAX, META, META_END, TABLES
 from txndb.errors import OutcomeUnknownError, SqlError
 from txndb.primitives.ids import RangeId
 from txndb.sim.machine.process import NodeCore
+from txndb.storage import extent_sizes, extents
 from txndb.txn.routing import encode_descriptor, meta_key
 
 
@@ -43,11 +44,12 @@ def test_a_range_that_is_loaded_in_bulk_is_split_evenly_without_a_scan(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     _set_max_range_bytes(monkeypatch, 400_000)
+    monkeypatch.setattr(extents, "EXTENT_BYTES", 20_000)
     world = LeaseWorld(started=1)
     world.wait(1)
-    node, scans, measure = world.node(1), [], SplitQueue._measure
+    node, scanned, measure = world.node(1), [], extent_sizes._measure_beginning
     monkeypatch.setattr(
-        SplitQueue, "_measure", lambda *args: scans.append(args[1].range_id) or measure(*args)
+        extent_sizes, "_measure_beginning", lambda *args: scanned.append(args[1].start) or measure(*args)
     )
 
     async def load() -> None:
@@ -61,7 +63,7 @@ def test_a_range_that_is_loaded_in_bulk_is_split_evenly_without_a_scan(
     states = [slot.replica.state for range_id, slot in node.store.slots.items() if range_id != 1]
     sizes = [sum(len(value) for _, value in node.engine.iterate(*state.spans()[-1])) for state in states]
     assert len(sizes) == 4 and 300_000 < min(sizes) <= max(sizes) < 400_000
-    assert not set(scans) - {1}
+    assert all(start < DATA + TABLES for start in scanned)
 
 
 def test_split_waits_for_a_long_running_transaction_in_the_range(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -98,7 +100,7 @@ def test_meta_index_is_never_split(monkeypatch: pytest.MonkeyPatch) -> None:
     _set_max_range_bytes(monkeypatch, 1)
     (first,) = [slot.replica for slot in node.store.slots.values() if slot.replica.range_id == 1]
     assert first.state is not None
-    world.finish(process.spawn(node.split_queue.check_size(first.state)))
+    world.finish(process.spawn(node.split_queue.check_size(first, first.state)))
     world.wait(1.0)
     assert META_END <= first.state.descriptor.end < TABLES
 
@@ -129,7 +131,7 @@ def test_old_mvcc_versions_cause_a_split_only_at_eight_times_the_size_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     _set_max_range_bytes(monkeypatch, 80_000)
-    monkeypatch.setattr("txndb.cluster.housekeeping.garbage.GarbageCollector._versions", lambda *_: None)
+    monkeypatch.setattr("txndb.cluster.housekeeping.garbage.GarbageCollector._collect_versions", do_nothing)
     world = LeaseWorld(started=1)
     _fill(world, 100)
     connection = world.connect(1)

@@ -14,9 +14,9 @@ import msgspec
 
 from txndb.cluster.feed.idle_ranges import IdleRanges
 from txndb.cluster.feed.reading import WindowReader
-from txndb.cluster.feed.watched import WatchedIndexes
 from txndb.cluster.role import NodeRole
 from txndb.primitives.ids import Timestamp, physical_us
+from txndb.releases.versions import Since
 from txndb.sql.replication.feed import IdleSpan, Window
 from txndb.sql.replication.positions import end_of
 from txndb.storage.changes import Change
@@ -24,16 +24,15 @@ from txndb.txn.api import Span
 from txndb.txn.gather import gather
 
 ROUND_S: Final = 0.2
-REMIND_S: Final = 5.0
-"""How often the nodes are told again which indexes to watch, since one may have restarted."""
 CALL_TIMEOUT_US: Final = 1_000_000
 _SUBJECT: Final = "idle ranges"
 
 
 class RoundRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Asks a node to watch some indexes, and to name its idle ranges that overlap `span`."""
+    """Asks a node to name its idle ranges that overlap `span`."""
 
     to_watch: list[Span]
+    """Releases before 0.22 remember recent changes only for the indexes that are named here."""
     span: Span = (b"", b"")
     since: Timestamp = Timestamp(0)
     at: Timestamp = Timestamp(0)
@@ -45,17 +44,11 @@ class ClusterFeed:
     def __init__(self, node: NodeRole) -> None:
         self._node = node
         self._idle_ranges = IdleRanges(node)
-        self.watched = WatchedIndexes(node)
         self._next_round: asyncio.Task[Window] | None = None
         self._next_round_s = 0.0
         self._wanted_spans: set[Span] = set()
         self._wanted_since = Timestamp(0)
-        self._announced_spans: set[Span] = set()
-        self._remind_s = 0.0
         node.member_calls.answer(_SUBJECT, RoundRequest, self._on_round)
-
-    async def watch(self, index_spans: Sequence[Span]) -> None:
-        await self._ask_all(RoundRequest(list(index_spans)))
 
     async def next_window(self, index_spans: Sequence[Span], since: Timestamp) -> Window:
         self._wanted_spans.update(index_spans)
@@ -89,16 +82,9 @@ class ClusterFeed:
             return Window(Timestamp(0))
         if not spans:
             return Window(at)
-        request = RoundRequest(self._unannounced(spans, loop.time()), (spans[0][0], spans[-1][1]), since, at)
+        to_watch = spans if self._node.version_in_use < Since.EXTENTS else []
+        request = RoundRequest(to_watch, (spans[0][0], spans[-1][1]), since, at)
         return Window(at, await self._ask_all(request))
-
-    def _unannounced(self, spans: list[Span], now_s: float) -> list[Span]:
-        if now_s >= self._remind_s:
-            self._remind_s = now_s + REMIND_S
-            self._announced_spans.clear()
-        new_spans = [span for span in spans if span not in self._announced_spans]
-        self._announced_spans.update(new_spans)
-        return new_spans
 
     async def _ask_all(self, request: RoundRequest) -> list[IdleSpan]:
         node = self._node
@@ -109,8 +95,6 @@ class ClusterFeed:
         return [span for answer in await gather(calls) for span in answer or ()]
 
     async def _on_round(self, request: RoundRequest) -> list[IdleSpan]:
-        if request.to_watch:
-            self.watched.watch(request.to_watch)
         if (wait_us := self._node.clock.wait_us_until_past(request.at)) > 0:
             await asyncio.sleep(min(wait_us / 1e6, ROUND_S))
         return await self._idle_ranges.find(request.span, request.since, request.at)

@@ -18,6 +18,7 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 
 from txndb.cluster.housekeeping.clock_keeper import ClockKeeper
+from txndb.cluster.housekeeping.extent_keeper import ExtentKeeper
 from txndb.cluster.housekeeping.garbage import GarbageCollector
 from txndb.cluster.housekeeping.index import RangeIndex
 from txndb.cluster.housekeeping.split_queue import SplitQueue
@@ -64,6 +65,7 @@ class BackgroundTasks:
         self._flush_count = 0
         self.split_queue = SplitQueue(node)
         self.garbage = GarbageCollector(node)
+        self.extent_keeper = ExtentKeeper(node)
         self._leader_checks = leader_checks.LeaderChecks(node, node.calls)
         self._collected_us = 0
         self._sheds_leases = False
@@ -143,6 +145,7 @@ class BackgroundTasks:
         self._shed_leases_if_unable()  # A new round forgets which ranges have had requests, and those go first.
         self._node.store.active.begin_round()
         self.garbage.note_visited_ranges()
+        self.extent_keeper.on_time()
         now_us = self._node.env.time.monotonic_us()
         late = now_us - self._asked_us > 2 * LIVENESS_S * 1e6
         self._asked_us = now_us

@@ -8,14 +8,12 @@ Invariants:
 
 1. At most one batch that this node has proposed is not applied yet.
 2. A range that was fully collected and has not been written since is left alone, so that it can quiesce.
-3. A range's size is measured again after a collection, because it may have become small enough to merge.
+3. The leader finds the versions to remove. The local map of extents never decides what a command does.
 4. A range's outcomes are scanned once in each period of their TTL, so that each is examined about twice in its life.
 5. A *retired span*, whose keys are no longer in use, is deleted in bulk only once the GC threshold is above the time of
    its retirement. From then on, reads that could see its data are refused.
-6. A scan of a range's versions begins at most `ROUNDS_PER_TTL` times in their TTL. A split or a new leader does not
-   start one, because the replicated GC threshold tells when the last one began.
-7. After a complete scan, a range and those that split off it are not scanned again until a version that the scan kept,
-   or a later one, can have expired. Meanwhile only their GC thresholds rise.
+6. A range's GC threshold rises at most `ROUNDS_PER_TTL` times in the TTL of versions, and only then are they looked at.
+7. Only the extents in which a version can have expired are walked, and in them only the keys with a history (rule Z4).
 """
 
 from __future__ import annotations
@@ -28,11 +26,11 @@ import msgspec
 
 from txndb.cluster import compat
 from txndb.cluster.role import NodeRole
-from txndb.encoding.keys import data_span
+from txndb.encoding.keys import data_span, decode_data_key
 from txndb.errors import TxndbError, best_effort, log_if_internal
 from txndb.primitives.ids import AttemptId, RangeId, Timestamp, attempt_start, make_timestamp
 from txndb.ranges import keys
-from txndb.ranges.command import ClearCommand, GcCommand, OutcomeGcCommand
+from txndb.ranges.command import ClearCommand, GcCommand, OutcomeGcCommand, RemoveVersionsCommand
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
@@ -47,10 +45,12 @@ from txndb.sql.backup.protected_timestamps import (
 )
 from txndb.sql.catalog.store import HOLDS
 from txndb.sql.ddl.index_data.garbage import RETIRED_BYTES_MIN, RetiredSpan, read_retired
+from txndb.storage import extent_garbage
 from txndb.storage.engine import Reader
+from txndb.storage.extent_garbage import Garbage
 
 PAUSE_S: Final = 0.05
-"""The pause between two batches."""
+"""The pause after a full batch."""
 OVERLOADED_PAUSE_S: Final = 0.2
 """The pause between two batches on an overloaded node. It still allows 5,000 versions to be removed per second."""
 BATCH_TIMEOUT_S: Final = 10.0
@@ -63,15 +63,12 @@ EMPTY_BATCHES_MAX: Final = 100
 """In how many ranges a round raises the GC threshold although nothing can be removed yet. Each of them must wake."""
 ROWS_MAX: Final = 1_000
 """The most removals in one batch."""
-EXAMINED_MAX: Final = 4_096
-"""The most versions that one batch examines, which takes some milliseconds."""
-EXAMINED_BYTES_MAX: Final = 1024 * 1024
 ROUNDS_PER_TTL: Final = 32
 """How often a written range's GC threshold rises within the TTL of versions, and the most scans in that time. With a
 TTL of four hours, that is every 7.5 minutes.
 """
 
-Command = GcCommand | OutcomeGcCommand | ClearCommand
+Command = GcCommand | RemoveVersionsCommand | OutcomeGcCommand | ClearCommand
 
 
 def holds_much(engine: Reader, start: bytes, end: bytes) -> bool:
@@ -96,13 +93,6 @@ class GarbageCollector:
         self._pending_batch: tuple[RangeId, Command, asyncio.Future[Effect]] | None = None
         self._turn = asyncio.Lock()
         self._empty_batches_left = EMPTY_BATCHES_MAX
-        self._collected: dict[RangeId, tuple[int, Timestamp]] = {}
-        """For each range: its generation, and the threshold up to which it was fully collected."""
-        self._walk_thresholds: dict[RangeId, Timestamp] = {}
-        """For each range, the GC threshold of the latest scan for old versions that was started, whether or not it
-        finished.
-        """
-        self._started_us = node.env.time.monotonic_us()
         self._outcomes_collected: dict[RangeId, Timestamp] = {}
         """For each range: the timestamp before which its outcomes were fully collected."""
 
@@ -116,8 +106,7 @@ class GarbageCollector:
         for range_id in sorted(self._visited):
             slot = self._node.store.slots.get(range_id)
             if slot is None:
-                for by_range in (self._collected, self._walk_thresholds, self._outcomes_collected):
-                    by_range.pop(range_id, None)
+                self._outcomes_collected.pop(range_id, None)
             elif slot.replica.is_serving:
                 leaders.append(slot.replica)
         self._visited.clear()
@@ -143,12 +132,10 @@ class GarbageCollector:
                     await asyncio.sleep(PAUSE_S)
                 for span in retired:
                     await self._clear(replica, span)
-                for make_command in (self._versions, self._outcomes):
+                for collect in (self._collect_versions, self._collect_outcomes):
                     # A clock that is ahead would remove versions that every snapshot needs (T1).
                     if replica.leaseholder is not None and self._node.clock.within_bound():
-                        command = make_command(replica.leaseholder, self._node.clock.time.now_us())
-                        if command is not None:
-                            await self._collect(replica, command)
+                        await collect(replica, replica.leaseholder)
         finally:
             self._running = False
 
@@ -234,13 +221,8 @@ class GarbageCollector:
         holder = replica.leaseholder
         if holder is None:
             return False
-        state = holder.state
-        if not await self._apply(
-            replica, ClearCommand(holder.term, state.descriptor.generation, threshold, start, end)
-        ):
-            return False
-        state.unmeasured_bytes = max(state.unmeasured_bytes, 0)
-        return True
+        command = ClearCommand(holder.term, holder.state.descriptor.generation, threshold, start, end)
+        return await self._apply(replica, command) is not None
 
     def _threshold(self, descriptor: RangeDescriptor, now_us: int) -> Timestamp:
         """Return the timestamp below which the range's old row versions may be removed.
@@ -280,24 +262,79 @@ class GarbageCollector:
             if range_id == replica.range_id and command == effect.command and not waiter.done():
                 waiter.set_result(effect)
 
-    async def _collect(self, replica: Replica, command: GcCommand | OutcomeGcCommand) -> None:
-        first = command.start
-        due_ts: int = make_timestamp(self._protected_timestamps_read_us)  # This round began then.
+    async def _collect_versions(self, replica: Replica, holder: Leaseholder) -> None:
+        """Raise a range's GC threshold if that is due, and remove the versions below it."""
+        node = self._node
+        state = holder.state
+        descriptor = state.descriptor
+        threshold = self._threshold(descriptor, node.clock.time.now_us())
+        if threshold - state.gc_threshold < make_timestamp(node.limits.versions_us // ROUNDS_PER_TTL):
+            return
+        for extent in node.engine.extents.within(*state.spans()[-1]):
+            if extent.summary.due_ts > threshold:
+                continue
+            for garbage in extent_garbage.walk(node.engine, extent, threshold, ROWS_MAX):
+                if garbage.versions and not await self._remove(replica, holder, threshold, garbage):
+                    return
+                await self._pause(garbage.share_of_step)
+                if replica.leaseholder is not holder or state.descriptor != descriptor:
+                    return
+        is_written = state.gc_threshold <= state.max_applied_ts
+        if state.gc_threshold < threshold and is_written and self._empty_batches_left:
+            self._empty_batches_left -= 1
+            start = descriptor.start
+            await self._apply(
+                replica, GcCommand(holder.term, descriptor.generation, threshold, start, start, ROWS_MAX)
+            )
+
+    async def _remove(
+        self, replica: Replica, holder: Leaseholder, threshold: Timestamp, garbage: Garbage
+    ) -> bool:
+        """Remove versions through the Raft log, and return whether that has applied."""
+        generation = holder.state.descriptor.generation
+        if self._node.version_in_use >= Since.EXTENTS:
+            removal = RemoveVersionsCommand(
+                holder.term, generation, threshold, garbage.versions, garbage.size_bytes
+            )
+            return await self._apply(replica, removal) is not None
+        # Older releases look for the versions themselves.
+        start, _ = decode_data_key(min(garbage.versions))
+        last, _ = decode_data_key(max(garbage.versions))
+        bytes_max = (
+            extent_garbage.EXAMINED_BYTES_MAX if self._node.version_in_use >= Since.GC_BYTE_LIMIT else 0
+        )
+        command = GcCommand(
+            holder.term,
+            generation,
+            threshold,
+            start,
+            last + b"\0",
+            ROWS_MAX,
+            extent_garbage.EXAMINED_MAX,
+            bytes_max,
+        )
+        return await self._apply_to_the_end(replica, command)
+
+    async def _collect_outcomes(self, replica: Replica, holder: Leaseholder) -> None:
+        command = self._outcomes(holder, self._node.clock.time.now_us())
+        if command is not None and await self._apply_to_the_end(replica, command):
+            self._outcomes_collected[replica.range_id] = command.before
+
+    async def _apply_to_the_end(self, replica: Replica, command: GcCommand | OutcomeGcCommand) -> bool:
+        """Repeat a command until it has covered its span, and return whether it has."""
         while (effect := await self._apply(replica, command)) is not None:
-            due_ts = min(due_ts, effect.due_ts)
             if not effect.resume:
-                if isinstance(command, OutcomeGcCommand):
-                    self._outcomes_collected[replica.range_id] = command.before
-                elif command.threshold and command.end > first:
-                    self._collected[replica.range_id] = (command.generation, command.threshold)
-                    if replica.state is not None:
-                        replica.state.gc_due_ts = due_ts
-                        replica.state.unmeasured_bytes = max(replica.state.unmeasured_bytes, 0)
-                return
-            await asyncio.sleep(OVERLOADED_PAUSE_S if self._node.scheduler.is_overloaded else PAUSE_S)
+                return True
+            await self._pause()
             command = msgspec.structs.replace(command, start=effect.resume)
             if isinstance(command, OutcomeGcCommand):
                 command = msgspec.structs.replace(command, after=effect.resume_after)
+        return False
+
+    async def _pause(self, share_of_step: float = 1) -> None:
+        await asyncio.sleep(
+            share_of_step * (OVERLOADED_PAUSE_S if self._node.scheduler.is_overloaded else PAUSE_S)
+        )
 
     async def _apply(self, replica: Replica, command: Command) -> Effect | None:
         """Propose a batch and return its effect, or None if it was not applied as proposed."""
@@ -321,39 +358,6 @@ class GarbageCollector:
         finally:
             self._pending_batch = None
         return effect if effect.verdict is Verdict.APPLIED else None
-
-    def _versions(self, leaseholder: Leaseholder, now_us: int) -> GcCommand | None:
-        """Return the command that garbage-collects a range's old row versions, or None if none is due."""
-        state = leaseholder.state
-        descriptor = leaseholder.state.descriptor
-        threshold = self._threshold(descriptor, now_us)
-        period_us = self._node.limits.versions_us // ROUNDS_PER_TTL
-        generation, collected_ts = self._collected.get(descriptor.range_id, (0, Timestamp(0)))
-        if generation == descriptor.generation and state.max_applied_ts < collected_ts:
-            return None
-        if threshold - self._walk_thresholds.setdefault(
-            descriptor.range_id, state.gc_threshold
-        ) < make_timestamp(period_us):
-            return None
-        uptime_us = self._node.env.time.monotonic_us() - self._started_us
-        is_new_cluster = not state.gc_threshold and uptime_us < period_us
-        due_ts = make_timestamp(max(0, now_us - uptime_us)) if is_new_cluster else state.gc_due_ts
-        if threshold < due_ts:
-            if not self._empty_batches_left:
-                return None
-            self._empty_batches_left -= 1
-        self._walk_thresholds[descriptor.range_id] = threshold
-        return GcCommand(
-            term=leaseholder.term,
-            generation=descriptor.generation,
-            threshold=threshold,
-            start=descriptor.start,
-            end=descriptor.end if threshold >= due_ts else descriptor.start,
-            rows_max=ROWS_MAX,
-            examined_max=EXAMINED_MAX,
-            bytes_max=EXAMINED_BYTES_MAX if self._node.version_in_use >= Since.GC_BYTE_LIMIT else 0,
-            due_ts=due_ts,
-        )
 
     def _outcomes(self, leaseholder: Leaseholder, now_us: int) -> OutcomeGcCommand | None:
         """Return the command that removes a range's expired transaction outcomes, or None if none is due.

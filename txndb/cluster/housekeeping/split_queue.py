@@ -4,8 +4,9 @@ A range's *size* is the total length of its keys and values, as a Raft snapshot 
 The decision to split uses its *weight*: the size with old row versions discounted. A split makes batches smaller and
 commits span more ranges, and a small table should not incur that cost just because it is updated often.
 
-Ranges are measured by a scan, in small steps and one after the other, and a size is cached until enough new data has
-been written. A range that grows by bulk loads needs no further scan (`txndb.ranges.sizes`).
+A range's size is the sum of its extents (`txndb.storage.extents`), and it splits where one of them begins. Only the
+extents whose sizes are unknown or too large are scanned, in small steps and one after the other. Followers do that too,
+so that a new leaseholder need not.
 
 Every range is due for measurement when its replica is loaded. That is how the queue finds a range of an earlier release
 that holds both system data and tables.
@@ -14,7 +15,7 @@ that holds both system data and tables.
 from __future__ import annotations
 
 import asyncio
-from itertools import pairwise
+from itertools import accumulate
 from typing import Final
 
 from txndb.cluster import compat
@@ -22,32 +23,30 @@ from txndb.cluster.housekeeping.compat import VoterAdder
 from txndb.cluster.members.membership import NEXT_RANGE_KEY, take_number
 from txndb.cluster.replicas.store import Slot
 from txndb.cluster.role import NodeRole
-from txndb.encoding.keys import META_END, TABLES, decode_data_key, table_prefix
+from txndb.encoding.keys import META_END, TABLES, data_span, decode_data_key, table_prefix
 from txndb.errors import UnavailableError
 from txndb.primitives.ids import RangeId
 from txndb.ranges import api
 from txndb.ranges.replica import Replica
-from txndb.ranges.sizes import UNKNOWN, SizeSketch
 from txndb.ranges.state import RangeState
 from txndb.releases.versions import Since
 from txndb.resources.limits import RANGE_BYTES_SPLIT
+from txndb.storage import extent_sizes, extents
+from txndb.storage.extents import Extent, Summary
 
-STEP_PAIRS: Final = 4_096
-STEP_BYTES: Final = 1024 * 1024
-"""How many bytes a size measurement scans before it yields to the event loop."""
 STEP_PAUSE_S: Final = 0.01
 WAITING_BYTES_MAX: Final = 2 * RANGE_BYTES_SPLIT
 """A split waits for long-running transactions only until the range has grown this far beyond being due for
 measurement.
 """
-MARKS: Final = 16
-"""The number of candidate split keys within the maximum size of a range."""
+EXTENTS_MIN: Final = 16
+"""A range of the maximum size has at least about this many extents, so that it can be split evenly."""
 OLD_VERSION_DISCOUNT: Final = 8
 """When deciding whether to split a range, the size of each old row version is divided by this."""
 
 
 class SplitQueue:
-    """Measures and splits the ranges that one node leads."""
+    """Measures the ranges of one node, and splits those that it leads."""
 
     def __init__(self, node: NodeRole) -> None:
         self._node = node
@@ -68,16 +67,16 @@ class SplitQueue:
             while due := self._due():
                 for replica in due:
                     if self._is_due(replica) and replica.state is not None:
-                        await self.check_size(replica.state)
+                        await self.check_size(replica, replica.state)
         finally:
             self._measuring = False
 
     def _due(self) -> list[Replica]:
-        return [replica for replica in self._node.store.active.leaders() if self._is_due(replica)]
+        return [replica for replica in self._node.store.active.replicas() if self._is_due(replica)]
 
     def _is_due(self, replica: Replica) -> bool:
         has_grown = replica.state is not None and replica.state.unmeasured_bytes >= 0
-        return has_grown and replica.is_serving and self._may_split(replica)
+        return has_grown and (not replica.is_serving or self._may_split(replica))
 
     def _may_split(self, replica: Replica) -> bool:
         """Return whether a range that has grown may be split now. Another node may lead the right half, which restarts
@@ -104,7 +103,7 @@ class SplitQueue:
             if state is not None and self._last_policy.zone_at(
                 state.descriptor.start
             ).range_max_bytes > self._bytes_max(state):
-                state.unmeasured_bytes = 0
+                state.measure_again()
         self._last_policy = policy
 
     def _slots_with_other_zones(self) -> list[Slot]:
@@ -122,68 +121,42 @@ class SplitQueue:
     def _bytes_max(self, state: RangeState) -> int:
         return self._node.policy.zone_at(state.descriptor.start).range_max_bytes
 
-    async def check_size(self, state: RangeState) -> None:
-        """Measure a range, and split it if it is too large. Its halves are then measured again."""
-        if _mixes_system_data_and_tables(state):
+    async def check_size(self, replica: Replica, state: RangeState) -> None:
+        """Measure a range, and split it if it is too large and led by this node. Its halves are then measured again."""
+        if replica.is_serving and _mixes_system_data_and_tables(state):
             await self.separate_system_data()
             return
         bytes_max = self._bytes_max(state)
-        above = max(state.descriptor.start, META_END)
-        cut: bytes | None
-        if (estimate := state.sketch.estimate(bytes_max, above)) is not None:
-            weight, cut = estimate
-            size = weight
-        else:
-            size, weight, cut = await self._measure(state, bytes_max)
-        if weight > bytes_max and cut is not None:
-            await self.split(cut, mergeable=True)
+        extent_bytes = min(extents.EXTENT_BYTES, bytes_max // EXTENTS_MIN + 1)
+        span = state.spans()[-1]
+        for _ in extent_sizes.measure(self._node.engine, *span, extent_bytes):
+            await asyncio.sleep(STEP_PAUSE_S)
+        if span != state.spans()[-1]:
             return
-        # A single row with too many versions cannot be split, so it is not scanned again until it has doubled.
-        headroom_bytes = size if weight > bytes_max else max(bytes_max - weight, max(size, bytes_max) // 8)
+        parts = self._node.engine.extents.within(*span)
+        discount = compat.limit_split_discount(self._node.version_in_use, OLD_VERSION_DISCOUNT)
+        weights = [_weight(part.summary, discount) for part in parts]
+        size = sum(part.summary.size_bytes for part in parts)
+        if sum(weights) > bytes_max and replica.is_serving:
+            cut = self._split_key(state, parts, weights)
+            if cut is not None:
+                await self.split(cut, mergeable=True)
+                return
         state.measured_bytes = size
         state.size_bytes = size
-        state.unmeasured_bytes = -headroom_bytes
+        state.unmeasured_bytes = -extent_bytes
 
-    async def _measure(self, state: RangeState, bytes_max: int) -> tuple[int, int, bytes | None]:
-        """Scan a range, and return its size, its weight (old versions discounted) and the user key nearest to its
-        middle.
+    def _split_key(self, state: RangeState, parts: list[Extent], weights: list[int]) -> bytes | None:
+        """Return the first user key of the extent that begins nearest to the middle of a range, if there is one.
 
-        The scan stops early once the weight exceeds twice `bytes_max`. The key never separates the versions of one row,
-        and never splits the meta index.
+        The key never separates the versions of one row, and never splits the meta index.
         """
-        above = max(state.descriptor.start, META_END)
-        marks: list[tuple[int, bytes]] = []
-        descriptor = state.descriptor
-        sketch = SizeSketch()
-        state.sketch = sketch  # it records the writes made during the scan
-        discount = compat.limit_split_discount(self._node.version_in_use, OLD_VERSION_DISCOUNT)
-        size = 0
-        weight = 0
-        mark_at = bytes_max // MARKS
-        pause_at = STEP_BYTES
-        row = b""
-        for count, (key, value) in enumerate(self._node.engine.iterate(*state.spans()[-1]), 1):
-            if weight >= mark_at:
-                user_key = decode_data_key(key)[0]
-                if user_key > above:
-                    above = user_key
-                    marks.append((weight, user_key))
-                    mark_at = (len(marks) + 1) * bytes_max // MARKS
-                    if weight > 2 * bytes_max:
-                        break
-            size += (pair_bytes := len(key) + len(value))
-            weight += pair_bytes // discount if row == (row := key[:-8]) else pair_bytes
-            if size > pause_at or not count % STEP_PAIRS:
-                pause_at = size + STEP_BYTES
-                await asyncio.sleep(STEP_PAUSE_S)
-        if weight <= 2 * bytes_max and state.descriptor.end == descriptor.end:
-            sketch.unplaced_bytes += size - UNKNOWN
-            for (start_weight, key), (end_weight, _) in pairwise(
-                [(0, descriptor.start), *marks, (weight, b"")]
-            ):
-                sketch.place(key, end_weight - start_weight)
-        nearest = min(marks, key=lambda mark: abs(mark[0] - weight // 2), default=None)
-        return size, weight, nearest[1] if nearest is not None else None
+        middle = sum(weights) // 2
+        bounds = zip(accumulate(weights), parts[1:], strict=False)
+        _, nearest = min(bounds, key=lambda bound: abs(bound[0] - middle), default=(0, parts[0]))
+        low, high = data_span(max(state.descriptor.start, META_END) + b"\0", state.descriptor.end)
+        pair = next(self._node.engine.iterate(max(low, nearest.start), high), None)
+        return None if pair is None else decode_data_key(pair[0])[0]
 
     async def separate_system_data(self) -> None:
         """Split where the tables begin, so that no table can delay catalog leases and logins (G17).
@@ -221,3 +194,8 @@ class SplitQueue:
 
 def _mixes_system_data_and_tables(state: RangeState) -> bool:
     return state.descriptor.start < TABLES < state.descriptor.end
+
+
+def _weight(summary: Summary, discount: int) -> int:
+    old_bytes = min(summary.old_bytes, summary.size_bytes)
+    return summary.size_bytes - old_bytes + old_bytes // discount

@@ -29,10 +29,8 @@ def _on_describe(parts: Parts, request: api.Describe, handle: Handle) -> Reply:
     state = parts.state
     if not state.descriptor.contains(request.key):
         return api.Moved([state.descriptor])
-    size = state.engine.approximate_bytes(*state.spans()[-1]) if request.measure else 0
-    return api.Description(
-        state.descriptor, state.replica_id, max(size, state.measured_bytes), parts.meter.load
-    )
+    size = state.estimate_bytes() if request.measure else state.measured_bytes
+    return api.Description(state.descriptor, state.replica_id, size, parts.meter.load)
 
 
 def acknowledge(parts: Parts, proposal: Proposal, effect: Effect) -> None:

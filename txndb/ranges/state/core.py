@@ -17,7 +17,6 @@ from txndb.ranges import keys
 from txndb.ranges.api import Write, key_of
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.pages import PageCache
-from txndb.ranges.sizes import SizeSketch
 from txndb.ranges.state.prepared import PreparedAttempt
 from txndb.ranges.state.records import (
     Applied,
@@ -58,7 +57,6 @@ class RangeState:
         self.applied_index = applied.index
         self.applied_term = applied.term
         self.max_applied_ts = applied.max_applied_ts
-        engine.max_applied_ts = max(engine.max_applied_ts, applied.max_applied_ts)
         self.prepares: dict[bytes, PreparedAttempt] = {}
         self.pages = PageCache()
         self.measured_bytes = 0
@@ -67,11 +65,6 @@ class RangeState:
         """The bytes applied since the last size measurement. It is negative while there is no need to measure again."""
         self.size_bytes = 0
         """The size shown to operators: the measured size plus everything applied since."""
-        self.gc_due_ts = 0
-        """The GC threshold at which a scan for old versions is next worthwhile, or 0 if unknown. It is not stored."""
-        self.sketch = SizeSketch()
-        self.right_sketches: dict[RangeId, SizeSketch] = {}
-        """The size estimates of ranges that were just split off this one, kept until the store opens their replicas."""
         self._fresh_outcomes: dict[bytes, OutcomeRecord] = {}
         """The outcomes in the batch that is being built, by key. The engine does not show them yet."""
         self._fresh_parts: dict[bytes, Sequence[Write]] = {}
@@ -124,7 +117,18 @@ class RangeState:
     def _count_growth(self, size_bytes: int) -> None:
         self.unmeasured_bytes += size_bytes
         self.size_bytes += size_bytes
-        self.sketch.unplaced_bytes += size_bytes
+
+    def measure_again(self) -> None:
+        """Have the split queue sum up the range's size soon."""
+        self.unmeasured_bytes = max(self.unmeasured_bytes, 0)
+
+    def estimate_bytes(self) -> int:
+        """Return the present size of the range's versions. That reads nothing, unless it has yet to be measured."""
+        span = self.spans()[-1]
+        size_bytes = self.engine.extents.measured_bytes(*span)
+        if size_bytes is None:
+            return max(self.engine.approximate_bytes(*span), self.measured_bytes)
+        return size_bytes
 
     def _settings(self) -> tuple[object, ...]:
         return RangeSettings(
@@ -155,8 +159,6 @@ class RangeState:
             mvcc.write_all(batch, writes, at)
         if at > self.max_applied_ts:
             self.max_applied_ts = at  # replicated, so that every later leader goes above it (T4)
-            if at > self.engine.max_applied_ts:
-                self.engine.max_applied_ts = at
 
     def invalidate_caches(self, lowest: bytes, highest: bytes, written: list[bytes] | None = None) -> None:
         """Invalidate the cached pages of the `written` keys.

@@ -48,8 +48,6 @@ class Effect(msgspec.Struct, frozen=True, gc=False):
     """
     resume_after: bytes = b""
     """For garbage collection of transaction outcomes: the last attempt id examined under the anchor key `resume`."""
-    due_ts: int = 0
-    """For garbage collection of versions: see `GcPage.due_ts`."""
     read_ts: Timestamp = Timestamp(0)
     """For a merge: the highest timestamp at which the right range was read."""
     pairs: Iterator[tuple[bytes, bytes]] | None = None

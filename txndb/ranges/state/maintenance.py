@@ -15,9 +15,9 @@ from txndb.ranges.command import (
     CloseCommand,
     GcCommand,
     OutcomeGcCommand,
+    RemoveVersionsCommand,
     RevokeLocksCommand,
 )
-from txndb.ranges.sizes import SizeSketch
 from txndb.ranges.state.core import RangeState
 from txndb.ranges.state.effects import Effect, Verdict
 from txndb.ranges.state.handlers import Batching, Handlers, never, no_timestamp
@@ -75,7 +75,7 @@ def apply_clear(state: RangeState, batch: WriteBatch, entry: Entry, command: Cle
     _raise_gc_threshold(state, batch, command.threshold)
     batch.delete_range(*data_span(command.start, command.end))
     state.pages.on_writes(command.start, command.end)
-    state.sketch = SizeSketch()
+    state.measure_again()
     return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 
 
@@ -90,7 +90,6 @@ def apply_clear(state: RangeState, batch: WriteBatch, entry: Entry, command: Cle
 )
 def apply_gc(state: RangeState, batch: WriteBatch, entry: Entry, command: GcCommand) -> Effect:
     _raise_gc_threshold(state, batch, command.threshold)
-    state.gc_due_ts = command.due_ts
     page = mvcc.gc(
         state.engine,
         batch,
@@ -102,10 +101,32 @@ def apply_gc(state: RangeState, batch: WriteBatch, entry: Entry, command: GcComm
         bytes_max=command.bytes_max or sys.maxsize,
     )
     if page.removed:
-        state.sketch = SizeSketch()
-    return Effect(
-        entry.index, entry.term, command, Verdict.APPLIED, resume=page.resume_key or b"", due_ts=page.due_ts
-    )
+        _note_removal(state, [key for _, key, _ in batch.ops[-page.removed :]], page.removed_bytes)
+    return Effect(entry.index, entry.term, command, Verdict.APPLIED, resume=page.resume_key or b"")
+
+
+@HANDLERS.add(
+    RemoveVersionsCommand,
+    batching=Batching.ALONE,
+    is_routine=False,
+    collects_garbage=True,
+    outdates_locks=False,
+    brings_data=never,
+    highest_timestamp=lambda command: command.threshold,
+)
+def apply_removal(
+    state: RangeState, batch: WriteBatch, entry: Entry, command: RemoveVersionsCommand
+) -> Effect:
+    _raise_gc_threshold(state, batch, command.threshold)
+    for key in command.versions:
+        batch.delete(key)
+    _note_removal(state, command.versions, command.size_bytes)
+    return Effect(entry.index, entry.term, command, Verdict.APPLIED)
+
+
+def _note_removal(state: RangeState, versions: list[bytes], size_bytes: int) -> None:
+    state.engine.extents.on_removed(versions, size_bytes)
+    state.measure_again()
 
 
 @HANDLERS.add(

@@ -9,7 +9,6 @@ from txndb.raft.types import Entry
 from txndb.ranges import keys
 from txndb.ranges.command import FreezeCommand, MergeCommand, SetMergeableCommand, SplitCommand, ThawCommand
 from txndb.ranges.descriptor import FIRST_NEIGHBOUR, RangeDescriptor
-from txndb.ranges.sizes import SizeSketch
 from txndb.ranges.state.core import RangeState
 from txndb.ranges.state.effects import Effect, Verdict
 from txndb.ranges.state.handlers import Batching, Handlers, never, no_timestamp
@@ -47,8 +46,7 @@ def apply_split(state: RangeState, batch: WriteBatch, entry: Entry, command: Spl
         neighbour=left.neighbour,
         merged_id_max=left.merged_id_max,
     )
-    state.unmeasured_bytes = max(state.unmeasured_bytes, 0)
-    right_sketch = state.sketch.split(command.cut)
+    state.measure_again()
     neighbour = left.neighbour and right.range_id
     state.set_descriptor(batch, replace(left, end=command.cut, generation=generation, neighbour=neighbour))
     for attempt, prepared in list(state.prepares.items()):
@@ -66,7 +64,6 @@ def apply_split(state: RangeState, batch: WriteBatch, entry: Entry, command: Spl
             batch.delete_range(start, end)
         return Effect(entry.index, entry.term, command, Verdict.APPLIED)
     _put_right_half(state, batch, right, local_replica)
-    state.right_sketches[right.range_id] = right_sketch
     return Effect(entry.index, entry.term, command, Verdict.APPLIED, right=right)
 
 
@@ -196,8 +193,6 @@ def apply_merge(state: RangeState, batch: WriteBatch, entry: Entry, command: Mer
     state.set_descriptor(batch, merged)
     # What was cached for these keys before a split is out of date.
     state.pages.on_writes(right.start, right.end)
-    state.unmeasured_bytes = 0
-    state.gc_due_ts = 0
-    state.sketch = SizeSketch()
+    state.measure_again()
     put_marker(batch, right.range_id, UninitializedMarker(other.replica_id, merged_away=True))
     return Effect(entry.index, entry.term, command, Verdict.APPLIED, read_ts=other.freeze.read_ts)

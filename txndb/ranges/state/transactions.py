@@ -20,7 +20,6 @@ from txndb.ranges.command import (
     ResolveCommand,
     SettleCommand,
 )
-from txndb.ranges.pacing import LARGE_PART_BYTES
 from txndb.ranges.state.core import RangeState
 from txndb.ranges.state.effects import Effect, Verdict
 from txndb.ranges.state.handlers import Batching, Handlers, never, no_timestamp
@@ -153,7 +152,6 @@ def apply_ingest(state: RangeState, batch: WriteBatch, entry: Entry, command: In
     if command.versions:
         state.invalidate_caches(command.lowest, command.highest)
         batch.add(command.versions, len(entry.data))
-        state.sketch.place(command.lowest, len(entry.data))
     return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 
 
@@ -251,13 +249,10 @@ def apply_resolve(state: RangeState, batch: WriteBatch, entry: Entry, command: R
     if number is None:
         number = prepared.lowest_part()
     writes = state.read_part(prepared, number)
-    part = prepared.parts.pop(number)
+    del prepared.parts[number]
     batch.delete(keys.prepare_key(state.range_id, command.attempt, number))
     if command.at:
-        earlier_bytes = batch.bytes
         state.write_versions(batch, writes, command.at)
-        if prepared.is_staged and part.size_bytes >= LARGE_PART_BYTES:
-            state.sketch.place(part.first_key, batch.bytes - earlier_bytes)
     resume = b""
     if prepared.parts:
         resume = prepared.first_key()

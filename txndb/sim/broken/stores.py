@@ -12,8 +12,12 @@ from txndb.ranges.replica import Replica
 from txndb.sim.broken.variants import Variant
 from txndb.storage.deletions import RecentDeletions
 from txndb.storage.engine import DELETE_RANGE, WriteBatch
+from txndb.storage.extents import ExtentMap
+from txndb.storage.versioned import VersionedEngine
 
 _snapshot_batch = SnapshotInstaller._snapshot_batch
+_save = ExtentMap.save
+_place = VersionedEngine._place
 
 
 async def _skip_sync(*arguments: object) -> None:
@@ -32,10 +36,28 @@ def _no_deletions(self: RecentDeletions, ts: int, start: bytes, end: bytes) -> l
     return []
 
 
+def _save_later(self: ExtentMap, batch: WriteBatch) -> None:
+    """Break rule Z4: the records of extents wait for a batch of their own."""
+    if not batch.ops:
+        _save(self, batch)
+
+
+def _place_unnoticed(
+    self: VersionedEngine, batch: WriteBatch, versions: dict[bytes, bytes], *, is_cleared: bool
+) -> None:
+    """Break rule Z4: the versions of a Raft snapshot do not count as changes."""
+    _place(self, batch, versions, is_cleared=is_cleared)
+    if is_cleared:
+        for extent in self.extents.overlapping(min(versions), max(versions)):
+            extent.changes.newest_ts = 0
+
+
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "P3": [Variant(LogCompactor, "_sync_applied", _skip_sync)],
     "P4": [Variant(SnapshotInstaller, "_log_intent", _skip_sync)],
     "snapshot-over": [Variant(SnapshotInstaller, "_snapshot_batch", _write_over)],
     "live-only": [Variant(RecentDeletions, "since", _no_deletions)],
+    "Z4": [Variant(ExtentMap, "save", _save_later)],
+    "Z4-snapshot": [Variant(VersionedEngine, "_place", _place_unnoticed)],
     "P5": [Variant(RightHalves, "_sync", _skip_sync)],
 }

@@ -30,7 +30,7 @@ from txndb.sql.session.modes import use_snapshot
 from txndb.sql.session.shortcuts.batching.batch import WriteBatch
 from txndb.sql.session.transactions import Transactions
 from txndb.storage.changes import Change
-from txndb.storage.recent_changes import IndexChanges
+from txndb.storage.recent_changes import RecentChanges
 from txndb.txn.api import Span, Txn
 
 _advance = WalSender._advance
@@ -99,7 +99,7 @@ async def _lock_any_slot(txn: Txn, info: SessionInfo, name: str) -> Slot | None:
 
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "X2": [Variant(snapshot_reads, "_resolve_timestamp", _resolve_at_once)],
-    "X3": [Variant(IndexChanges, "written_after", lambda self, since: self.keys)],
+    "X3": [Variant(RecentChanges, "written_after", lambda self, since: self.keys)],
     "X4": [Variant(Leaseholder, "promise_idle", _promise_while_busy)],
     "X6": [Variant(stream, "end_of", make_timestamp)],
     "X7": [Variant(stream, "change_lsn", lambda commit_us, number, count: commit_lsn(commit_us) - 1)],

@@ -441,7 +441,7 @@ CANARIES: Final = (
         "X3",
         "the list of recent changes is trusted below its floor",
         scene=STREAM.but(stresses=("small",)),
-        caught_by="the consumer of a slot",
+        caught_by="promises of leaseholders",
     ),
     Canary(
         "X4",
@@ -867,6 +867,18 @@ CANARIES: Final = (
             think_us=20_000,
         ),
         caught_by="size of the Raft log",
+    ),
+    Canary(
+        "Z4",
+        "an extent's time is stored after the write that raises it",
+        scene=POWER_CUTS.but(stresses=("small",)),
+        caught_by="promises of leaseholders",
+    ),
+    Canary(
+        "Z4-snapshot",
+        "the versions of a Raft snapshot do not count as changes",
+        scene=BANK.but("isolate", raft=TRUNCATING_RAFT, seconds=5.0),
+        caught_by="promises of leaseholders",
     ),
     Canary(
         "live-only",

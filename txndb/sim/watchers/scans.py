@@ -1,7 +1,8 @@
 """Checks scans, which read the live rows, against a plain reading of all stored versions.
 
 A workload notices a missing row only if a deletion falls between its snapshot and its scan, which is rare. So each
-checked scan is also repeated just below the newest deletion in its span.
+checked scan is also repeated just below the newest deletion in its span. The changes in the span are read too, as
+an incremental backup or a stream would, which skips what the store believes to be unchanged (rule Z4).
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from txndb.encoding.keys import data_span, decode_data_key
 from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.ranges import api
 from txndb.ranges.state import RangeState
-from txndb.storage import mvcc
+from txndb.storage import history, mvcc
 
 VERSIONS_MAX: Final = 200
 """Spans with more versions are not checked, because that would slow down the simulation."""
@@ -39,3 +40,17 @@ def judge_scan(state: RangeState, request: api.Scan | api.SnapshotScan) -> Itera
             yield f"a scan at {at} returns {len(page.rows)} rows that differ from the {len(expected)} stored ones"
         if any(page.max_version_ts < ts <= at for _, ts, _ in versions):
             yield f"a scan at {at} reports {page.max_version_ts} as its newest timestamp, below a visible version"
+    yield from _judge_changes(state, request, versions)
+
+
+def _judge_changes(
+    state: RangeState, request: api.Scan | api.SnapshotScan, versions: list[tuple[bytes, int, bytes]]
+) -> Iterator[str]:
+    timestamps = sorted(ts for _, ts, _ in versions)
+    for since in (timestamps[-1] - 1, timestamps[len(timestamps) // 2]):
+        period = history.Period(since, whole=False)
+        page = history.page(state.engine, request.start, request.end, TIMESTAMP_MAX, period, sys.maxsize)
+        found = [(key, ts) for key, ts, _ in page.versions]
+        expected = [(key, ts) for key, ts, _ in versions if ts > since]
+        if found != expected[: len(found) if page.resume else None]:
+            yield f"a read of the changes since {since} finds {len(found)} of the {len(expected)} stored versions"

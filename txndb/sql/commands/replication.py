@@ -99,7 +99,7 @@ async def _create_slot(session: Session, command: CreateSlot) -> Result:
         session.context.info,
         name=command.name,
         plugin=command.plugin,
-        position=await slots.first_position(kv, session.services.feed, session.context.functions),
+        position=current_lsn(kv),
         is_temporary=command.is_temporary,
     )
     slot = await slots.commit_alone(kv, create)

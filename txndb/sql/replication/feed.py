@@ -36,11 +36,8 @@ class Window:
 class ChangeFeed(Protocol):
     """A node's access to the row changes of the whole cluster."""
 
-    async def watch(self, index_spans: Sequence[Span]) -> None:
-        """Have all nodes remember the changes of these indexes for a while, which saves scans."""
-
     async def next_window(self, index_spans: Sequence[Span], since: Timestamp) -> Window:
-        """Wait briefly, and return a window that ends with a recent microsecond. This also watches the indexes."""
+        """Wait briefly, and return a window that ends with a recent microsecond."""
 
     async def read(
         self,

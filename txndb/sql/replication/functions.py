@@ -119,14 +119,13 @@ class SlotFunctions:
             raise FeatureNotSupportedError("the decoding of prepared transactions is not supported")
 
         async def create(txn: Txn) -> Slot:
-            position = await slots.first_position(self._kv, self._services.feed, context)
             return await slots.create_slot(
                 self._kv,
                 context.info,
                 txn,
                 name=name,
                 plugin=plugin,
-                position=position,
+                position=current_lsn(self._kv),
                 is_temporary=is_temporary,
             )
 

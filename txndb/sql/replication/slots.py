@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import Final, TypeVar
 
 from msgspec.structs import replace
@@ -18,12 +17,9 @@ from txndb.sql.catalog.activity import SlotUse
 from txndb.sql.catalog.slots import Slot, delete_slot, lock_inactive_slot, put_slot, read_slot, read_slots
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
-from txndb.sql.replication.epochs import spans_of
-from txndb.sql.replication.feed import ChangeFeed
 from txndb.sql.replication.pgoutput import PgOutput
 from txndb.sql.replication.plugin import Options, Plugin, PluginContext
 from txndb.sql.replication.positions import current_lsn, done_us, end_of
-from txndb.sql.replication.published import is_publishable
 from txndb.sql.replication.text_output import TextOutput
 from txndb.txn.api import KV, Txn
 from txndb.txn.run import run
@@ -71,15 +67,6 @@ def _check_name(name: str) -> None:
             f'replication slot name "{name}" contains invalid character',
             hint="Use only lower case letters, digits and underscores.",
         )
-
-
-async def first_position(kv: KV, feed: ChangeFeed, context: CatalogContext) -> int:
-    """Return the position of a new slot. The database is watched from before it, so its stream needs no scan."""
-    catalog = context.catalog.tracking(None)
-    await feed.watch(
-        spans_of(filter(partial(is_publishable, catalog), catalog.tables(context.info.database_id)))
-    )
-    return current_lsn(kv)
 
 
 def snapshot_of(slot: Slot) -> Timestamp:

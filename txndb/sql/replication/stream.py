@@ -120,7 +120,6 @@ class Stream:
             except SnapshotTooOldError:
                 raise invalid_slot(self._slot_name, COLLECTED) from None
             await self._check_publications(epoch)
-            await self._services.feed.watch(epoch.spans)
             self.plugin.forget_descriptions()
             self._epoch = epoch
         return self._epoch.spans

@@ -15,7 +15,6 @@ from txndb.primitives.ids import NodeId
 from txndb.raft.types import AnyMessage, Append
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.outputs import Handover, SplitApplied
-from txndb.ranges.sizes import SizeSketch
 from txndb.ranges.state import RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, RangeState, delete_state
 from txndb.resources.limits import ELECTION_MAX_US, HEARTBEAT_US
 from txndb.storage.engine import WriteBatch
@@ -72,13 +71,9 @@ class RightHalves:
         if state is not None:
             self._owner.on_descriptor(state.descriptor)
         self._owner.on_descriptor(right)
-        sketch = SizeSketch() if state is None else state.right_sketches.pop(right.range_id)
-        gc_due_ts = 0 if state is None else state.gc_due_ts
-        self._owner.spawn(self._open(right, output.handover, sketch, gc_due_ts), f"split r{right.range_id}")
+        self._owner.spawn(self._open(right, output.handover), f"split r{right.range_id}")
 
-    async def _open(
-        self, right: RangeDescriptor, handover: Handover | None, sketch: SizeSketch, gc_due_ts: int
-    ) -> None:
+    async def _open(self, right: RangeDescriptor, handover: Handover | None) -> None:
         await self._sync()
         placeholder = self._table.slots.get(right.range_id)
         if placeholder is not None:
@@ -98,8 +93,6 @@ class RightHalves:
             raise InternalError(
                 f"the split did not store the initial state of the new range {right.range_id}"
             )
-        state.sketch = sketch
-        state.gc_due_ts = gc_due_ts
         # A message may have created the replica before its split applied. Its vote stays (P5), but messages since its
         # last flush go unanswered: its successor does not know of them, and might vote differently in the same term.
         if placeholder is not None:

@@ -1,0 +1,82 @@
+"""Scans the extents whose sizes are unknown or too large, and gives them a useful size.
+
+Each step reads and records a whole extent at once, so writes between the steps do no harm.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+
+from txndb.storage.extents import Extent, start_of_versions
+from txndb.storage.versioned import VersionedEngine
+
+STEP_PAIRS: Final = 4_096
+STEP_BYTES: Final = 1024 * 1024
+RESCAN_TURNOVER: Final = 4
+"""An extent is scanned again when this many times its usual size has been removed, because the errors add up."""
+
+
+def measure(engine: VersionedEngine, low: bytes, high: bytes, usual_bytes: int) -> Iterator[None]:
+    """Cover a span with measured extents of up to about `usual_bytes`. Yield after each step of a few milliseconds."""
+    extents = engine.extents
+    pair_count = size_bytes = 0
+    position = low
+    while position < high:
+        extents.divide(position)
+        extents.divide(high)
+        extent = extents.at(position)
+        if _needs_scan(extent, usual_bytes):
+            pair_count += _measure_beginning(engine, extent, usual_bytes)
+            size_bytes += extent.summary.size_bytes
+        position = extent.end
+        if extent.start > low and (left := extents.before(extent)).start >= low:
+            if left.summary.size_bytes + extent.summary.size_bytes <= usual_bytes:
+                extents.merge_with_next(left)
+        if pair_count >= STEP_PAIRS or size_bytes >= STEP_BYTES:
+            pair_count = size_bytes = 0
+            yield
+
+
+def _needs_scan(extent: Extent, usual_bytes: int) -> bool:
+    summary = extent.summary
+    usual_bytes = max(usual_bytes, summary.largest_bytes)
+    return (
+        not summary.is_measured
+        or summary.size_bytes > 2 * usual_bytes
+        or summary.removed_bytes > RESCAN_TURNOVER * usual_bytes
+    )
+
+
+def _measure_beginning(engine: VersionedEngine, extent: Extent, bytes_max: int) -> int:
+    """Scan the first versions of an extent, and divide it after them. Return their number."""
+    pair_count = size_bytes = old_bytes = largest_bytes = 0
+    row = b"".join(extent.start.partition(b"\x00\x01")[:2])
+    for key, value in engine.iterate(extent.start, extent.end):
+        is_old = row == (row := key[:-8])
+        if pair_count >= STEP_PAIRS or size_bytes >= bytes_max:
+            cut = key if is_old else start_of_versions(key)
+            remaining_bytes = max(0, extent.summary.size_bytes - size_bytes)
+            extent.summary.is_measured = False
+            engine.extents.divide(cut)
+            engine.extents.at(cut).summary.size_bytes = remaining_bytes
+            break
+        pair_bytes = len(key) + len(value)
+        pair_count += 1
+        size_bytes += pair_bytes
+        if is_old or not value:
+            old_bytes += pair_bytes
+        if pair_bytes > largest_bytes:
+            largest_bytes = pair_bytes
+    extent.summary = msgspec.structs.replace(
+        extent.summary,
+        size_bytes=size_bytes,
+        old_bytes=old_bytes,
+        is_measured=True,
+        largest_bytes=largest_bytes,
+        removed_bytes=0,
+    )
+    engine.extents.unsaved[extent.start] = extent
+    return pair_count
