@@ -83,7 +83,8 @@ def test_node_raises_its_soft_limit_on_open_files_as_needed(tmp_path: Path) -> N
         (files,) = [line.split()[3] for line in limits if line.startswith("Max open files")]
         needed = descriptors.RESERVED + CANCELS_MAX + 2 * NodeLimits().connections
         assert int(files) == min(
-            needed + descriptors.FURTHER_PEERS, resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+            needed + descriptors.FURTHER_PEERS + descriptors.FURTHER_DATA_FILES,
+            resource.getrlimit(resource.RLIMIT_NOFILE)[1],
         )
         assert "connections are limited" not in node.log_path.read_text()
 
@@ -103,3 +104,18 @@ def test_oldest_idle_http_connection_is_closed_when_the_connection_limit_is_exce
             assert first.recv(1) == b""
         others[0].sendall(b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n")
         assert b"200 OK" in others[0].recv(1000)
+
+
+def test_data_files_get_half_of_the_spare_descriptors_and_a_store_with_too_many_is_reported(
+    tmp_path, monkeypatch
+):
+    needed = descriptors.RESERVED + CANCELS_MAX + 2 * NodeLimits().connections
+    monkeypatch.setattr(descriptors, "raise_open_files_limit", lambda wanted: needed + 100)
+    events = []
+    assert descriptors.fit(NodeLimits(), events.append) == (NodeLimits(), descriptors.DATA_FILES_MIN + 50)
+    for number in range(30):
+        (tmp_path / f"{number:06}.sst").touch()
+    descriptors.warn_of_data_files(tmp_path, 40, events.append)
+    assert not events
+    descriptors.warn_of_data_files(tmp_path, 39, events.append)
+    assert "the store has 30 data files, and this process can keep only 39 of them open" in events[0]

@@ -108,6 +108,16 @@ def punch_hole(descriptor: int, offset: int, size: int) -> None:
         _libc().fallocate(descriptor, keep_size_and_punch_hole, ctypes.c_int64(offset), ctypes.c_int64(size))
 
 
+def open_files_limit(most: int) -> int:
+    """Return how many files this process may open now, but at most `most`."""
+    if WINDOWS:
+        return most
+    import resource
+
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return most if soft == resource.RLIM_INFINITY else min(soft, most)
+
+
 def raise_open_files_limit(wanted: int) -> int:
     """Raise this process's limit on open files to `wanted` or as far as allowed, and return at most `wanted`."""
     import resource

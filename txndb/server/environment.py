@@ -118,8 +118,10 @@ class RealEnvironment:
         event: Callable[[str], None] = stderr_event,
         fatal: Callable[[BaseException], None] = end_process,
         memory: MemoryPlan | None = None,
+        data_files: int | None = None,
     ) -> None:
         self.memory = memory or plan_memory(has_disk=data is not None)
+        self._data_files = data_files
         self.is_volatile = data is None
         self.page_cache_bytes = self.memory.page_cache_bytes
         self._workers: tuple[ThreadIo | InlineIo, ...] = (
@@ -147,7 +149,12 @@ class RealEnvironment:
         from txndb.storage.rocks import RocksEngine
 
         return VersionedEngine(
-            RocksEngine(str(self._data.engine_path), self.fatal, self.memory.block_cache_bytes)
+            RocksEngine(
+                str(self._data.engine_path),
+                self.fatal,
+                self.memory.block_cache_bytes,
+                open_files=self._data_files,
+            )
         )
 
     def open_scratch(self) -> Scratch:

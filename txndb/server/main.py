@@ -197,7 +197,7 @@ class NodeProcess:
                 hint="List all nodes in --join. They are asked whether a cluster already exists.",
             )
         source = make_time_source(config.clock)
-        self._limits = descriptors.fit(config.limits, stderr_event)
+        self._limits, data_files = descriptors.fit(config.limits, stderr_event)
         in_memory = config.data_dir is None or config.store == "memory"
         memory = plan_memory(config.memory_bytes, config.cache_bytes, config.limits, has_disk=not in_memory)
         listeners = config.listeners({})
@@ -205,6 +205,7 @@ class NodeProcess:
         if not in_memory and config.data_dir is not None:
             self._data = DataDir.open(config.data_dir)
             listeners = config.listeners(self._data.addresses())
+            descriptors.warn_of_data_files(self._data.engine_path, data_files, stderr_event)
         self._transport = transport = ServerTransport(stderr_event, access.certificates)
         rpc_at = listeners["rpc"]
         members = [parse_address(address) for address in config.join]
@@ -214,7 +215,9 @@ class NodeProcess:
             await bind("sql", listeners["sql"], check_bindable)  # Fail before bootstrapping or joining.
         rpc = await bind("rpc", rpc_at, transport.listen)
         http = await self._start_http(listeners["http"], access)
-        self._environment = environment = RealEnvironment(self._data, source, transport, memory=memory)
+        self._environment = environment = RealEnvironment(
+            self._data, source, transport, memory=memory, data_files=data_files
+        )
         environment.has_peers = lambda: bool(transport.peers)
         self._node = node = await self._open_node(environment)
         if self._parent is not None:

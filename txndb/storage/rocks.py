@@ -55,7 +55,7 @@ from rocksdict import (
 from rocksdict import WriteBatch as RocksBatch
 
 from txndb.errors import CorruptionError, StoreError, TxndbError
-from txndb.host.platform import flush_drive_cache
+from txndb.host.platform import flush_drive_cache, open_files_limit
 from txndb.storage.engine import DELETE, PUT, WriteBatch
 from txndb.storage.rocks_cursor import RocksCursor
 from txndb.storage.rocks_space import SpaceReclaimer
@@ -101,12 +101,22 @@ FLUSH_GAPS: Final = 64
 SLOW_GAP_S: Final = 0.0005
 """The memtable is flushed early once it covers `FLUSH_GAPS` gaps, or one that took this long to cross."""
 EARLY_FLUSH_EVERY_S: Final = 2.0
+OPEN_FILES_MAX: Final = 16_384
+"""The most data files that a store keeps open. A terabyte has about 4,500."""
+FILE_BYTES: Final = 32 * 1024 * 1024
+"""The size of the data files in the upper levels. It doubles with each lower one, to 128 MB in a store of 100 GB."""
+COMPACTION_BYTES_MAX: Final = 768 * 1024 * 1024
+"""RocksDB chooses compactions of at most this size, but may extend them to twice as much."""
 _OUT_OF_REACH: Final = 1 << 20
 
 
 class RocksEngine:
     """An `Engine` in the directory `path`, which is created if missing. `on_read_failure` is called before a read error
-    is raised. It must end the process, which would otherwise keep leading ranges that it cannot serve."""
+    is raised. It must end the process, which would otherwise keep leading ranges that it cannot serve.
+
+    It keeps up to `open_files` data files open, or else half as many as the process may. Beyond that number, a read
+    must open its file again.
+    """
 
     def __init__(
         self,
@@ -114,8 +124,9 @@ class RocksEngine:
         on_read_failure: Callable[[BaseException], None] = lambda error: None,
         cache_bytes: int = CACHE_BYTES_MIN,
         monotonic_s: Callable[[], float] = time.monotonic,
+        open_files: int | None = None,
     ) -> None:
-        self._db = _open(path, _options(cache_bytes))
+        self._db = _open(path, _options(cache_bytes, open_files))
         self._new_options: dict[str, str] = {}
         """The options that the next `sync` changes."""
         self._reclaimer = SpaceReclaimer(self._db, monotonic_s, self._new_options)
@@ -473,7 +484,7 @@ def _unreadable(path: str, error: Exception) -> TxndbError:
     return StoreError(f"a read of the store in {path} failed: {text}")
 
 
-def _options(cache_bytes: int) -> Options:
+def _options(cache_bytes: int, open_files: int | None = None) -> Options:
     options = Options(raw_mode=True)
     options.create_if_missing(True)
     options.set_write_buffer_size(WRITE_BUFFER_BYTES)
@@ -487,7 +498,13 @@ def _options(cache_bytes: int) -> Options:
     options.set_soft_pending_compaction_bytes_limit(0)
     options.set_hard_pending_compaction_bytes_limit(0)
     options.set_max_total_wal_size(LOG_TOTAL_BYTES_MAX)
-    options.set_max_open_files(256)
+    options.set_max_open_files(open_files or open_files_limit(2 * OPEN_FILES_MAX) // 2)
+    # With several shards, one of them would be full and close its files long before the limit is reached.
+    options.set_table_cache_num_shard_bits(0)
+    options.set_level_compaction_dynamic_level_bytes(True)
+    options.set_target_file_size_base(FILE_BYTES)
+    options.set_target_file_size_multiplier(2)
+    options.set_max_compaction_bytes(COMPACTION_BYTES_MAX)
     # Otherwise the last reader of compacted files deletes them, which can block the event loop for seconds.
     options.set_avoid_unnecessary_blocking_io(True)
     # New files are written out gradually, so that a sync of the Raft log does not queue behind a whole file.

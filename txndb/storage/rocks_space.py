@@ -49,8 +49,10 @@ class SpaceReclaimer:
         self._db = db
         self._new_options = new_options
         self._monotonic_s = monotonic_s
-        files = db.live_files()
-        mean_entry_bytes = self.file_bytes() // max(1, sum(file["num_entries"] for file in files))
+        # RocksDB has counted the entries of only the uppermost files, where deletions gather.
+        files = [file for file in db.live_files() if file["num_entries"]]
+        entry_count = sum(file["num_entries"] for file in files)
+        mean_entry_bytes = sum(file["size"] for file in files) // max(1, entry_count)
         self._garbage_bytes: int = 2 * mean_entry_bytes * sum(file["num_deletions"] for file in files)
         self._keys_until_sample = 0
         self._hurries_until_s = 0.0

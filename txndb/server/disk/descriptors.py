@@ -8,7 +8,8 @@ the remainder.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from pathlib import Path
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -22,10 +23,12 @@ from txndb.resources.limits import (
     NodeLimits,
 )
 
-_ENGINE: Final = 300
-"""File descriptors for RocksDB: the SST files that it keeps open (`txndb.storage.rocks`) or is writing, and
-its logs.
-"""
+DATA_FILES_MIN: Final = 256
+"""RocksDB may always keep this many data files open."""
+FURTHER_DATA_FILES: Final = 16_000
+"""Extra file descriptors for the data files of several terabytes, requested only if the hard limit allows."""
+_ENGINE: Final = DATA_FILES_MIN + 44
+"""File descriptors for RocksDB: the data files that it keeps open or is writing, and its logs."""
 _LOG: Final = 64
 """File descriptors for the segments of the Raft log."""
 _PROCESS: Final = 64
@@ -52,13 +55,21 @@ RESERVED: Final = (
 )
 
 
-def fit(limits: NodeLimits, event: Callable[[str], None]) -> NodeLimits:
-    """Raise the process's soft limit of open files, and return `limits` with `connections` lowered to fit it.
+class Shares(NamedTuple):
+    """What fits into the limit of open files."""
+
+    limits: NodeLimits
+    """The node's limits, with `connections` lowered if necessary."""
+    data_files: int
+
+
+def fit(limits: NodeLimits, event: Callable[[str], None]) -> Shares:
+    """Raise the process's soft limit of open files, and divide it. Data files and peers share what clients leave.
 
     Raise `StoreError` if the hard limit leaves no room for even one SQL connection.
     """
     wanted = RESERVED + CANCELS_MAX + 2 * limits.connections  # as many again may be logging in
-    files = raise_open_files_limit(wanted + FURTHER_PEERS)
+    files = raise_open_files_limit(wanted + FURTHER_PEERS + FURTHER_DATA_FILES)
     connections = min(limits.connections, (files - RESERVED - CANCELS_MAX) // 2)
     if connections < 1:
         raise StoreError(
@@ -70,4 +81,16 @@ def fit(limits: NodeLimits, event: Callable[[str], None]) -> NodeLimits:
             f"SQL connections are limited to {connections}: this process may open only {files} files, but needs "
             f"{wanted}"
         )
-    return msgspec.structs.replace(limits, connections=connections)
+    spare = max(0, files - wanted)
+    data_files = DATA_FILES_MIN + spare - min(FURTHER_PEERS, spare // 2)
+    return Shares(msgspec.structs.replace(limits, connections=connections), data_files)
+
+
+def warn_of_data_files(directory: Path, data_files: int, event: Callable[[str], None]) -> None:
+    """Log if the store in `directory` has nearly as many data files as it may keep open, or more."""
+    count = sum(1 for _ in directory.glob("*.sst"))
+    if count > data_files * 3 // 4:
+        event(
+            f"the store has {count} data files, and this process can keep only {data_files} of them open. Beyond that, "
+            f"reads become slow: raise the limit of open files (ulimit -n, LimitNOFILE=) by {4 * count}"
+        )

@@ -18,8 +18,8 @@ from typing import Final
 
 from txndb.host.platform import WRITE_THROUGH, sync_data, sync_directory
 
-RESERVE_BYTES_MAX: Final = 1024**3
-"""The most disk space to reserve for RocksDB's compactions, which never rewrite more than this at a time."""
+RESERVE_BYTES_MAX: Final = 2 * 1024**3
+"""The most disk space to reserve for RocksDB's compactions. One rewrites up to about 1.5 GB."""
 RESERVE_AGE_S_MAX: Final = 0.25
 """The size of the engine's files is cached this long: the log checks free space whenever it grows, and there may be
 thousands of files."""
@@ -124,6 +124,8 @@ class OsDisk:
             for entry in entries:
                 with contextlib.suppress(FileNotFoundError):  # deleted a moment ago
                     size += entry.stat(follow_symlinks=False).st_size
+                if size >= RESERVE_BYTES_MAX:
+                    break
         return size
 
     def _join(self, name: str) -> str:
