@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from hashlib import md5
 from random import Random
 
 import pytest
@@ -11,6 +12,7 @@ from txndb.errors import SqlError
 from txndb.sql.ddl.index_data import backfill
 from txndb.sql.ddl.integrity import distinct_rows
 from txndb.sql.ddl.integrity.distinct_rows import DistinctRows
+from txndb.txn.buffer.key_set import KeySet
 from txndb.txn.commit import write_set
 
 ROWS = 600
@@ -134,3 +136,26 @@ def test_add_foreign_key_checks_the_default_of_rows_that_are_older_than_the_colu
     add = "ALTER TABLE child ADD FOREIGN KEY (k) REFERENCES parent"
     assert error_of(world, add) == ("23503", 'Key (k)=(7) is not present in table "parent".')
     world.at(1, "INSERT INTO parent VALUES (7)", add)
+
+
+def test_unique_index_on_random_values_looks_no_key_up_once_they_have_spilled(world, monkeypatch):
+    world.at(
+        1,
+        "CREATE TABLE t (id int PRIMARY KEY, token text)",
+        f"INSERT INTO t SELECT g, CASE WHEN g % 7 > 0 THEN md5(g::text) END FROM generate_series(1, {ROWS}) g",
+        f"INSERT INTO t VALUES ({ROWS + 1}, md5('400')), ({ROWS + 2}, md5('401')), ({ROWS + 3}, md5('1'))",
+    )
+    add_distinct = KeySet.add_distinct
+    counts = []
+    monkeypatch.setattr(
+        KeySet, "add_distinct", lambda self, keys: counts.append(len(keys)) or add_distinct(self, keys)
+    )
+    for last, twin in ((0, None), (1, 400), (3, 400)):
+        statement = f"CREATE UNIQUE INDEX ON t (token) WHERE id <= {ROWS + last}"
+        detail = f"Key (token)=({md5(str(twin).encode()).hexdigest()}) is duplicated."
+        assert error_of(world, statement) == (twin and ("23505", detail))
+    assert error_of(world, f"CREATE UNIQUE INDEX ON t (token) WHERE id NOT IN ({ROWS + 1}, {ROWS + 2})") == (
+        "23505",
+        f"Key (token)=({md5(b'1').hexdigest()}) is duplicated.",
+    )
+    assert sum(counts) <= 4 * backfill.PAGE_ROWS

@@ -2,6 +2,8 @@
 instead of at commit. The load must still be atomic.
 """
 
+from random import Random
+
 import psycopg
 import pytest
 
@@ -134,3 +136,21 @@ def test_hash_sharded_table_supports_copy_and_concurrent_index_creation(client):
         (0,),
         (1000,),
     ]
+
+
+def test_duplicate_among_keys_that_have_spilled_is_reported_with_its_line(tmp_path):
+    keys = Random(1).sample(range(10**6), 3 * ROWS)
+    lines = [f'{key},"two\nlines"\n' if at % 1000 == 0 else f"{key},one\n" for at, key in enumerate(keys)]
+    lines.insert(2 * ROWS + 500, lines[2 * ROWS - 500])
+    with (
+        LocalCluster(tmp_path, 1, ["--limit=write_buffer_bytes=100kB"]) as cluster,
+        psycopg.connect(cluster.nodes[0].url) as connection,
+    ):
+        connection.execute("CREATE TABLE t (k int PRIMARY KEY, v text)")
+        with (
+            pytest.raises(psycopg.errors.UniqueViolation) as caught,
+            connection.cursor().copy("COPY t FROM STDIN CSV") as copy,
+        ):
+            copy.write("".join(lines))
+    assert caught.value.diag.message_detail == f"Key (k)=({keys[2 * ROWS - 500]}) already exists."
+    assert caught.value.diag.context == f"COPY t, line {2 * ROWS + 501 + 13}"

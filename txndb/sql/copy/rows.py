@@ -6,6 +6,7 @@ An error reports its line of the file as an editor would count it: a line break 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import accumulate
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -52,9 +53,19 @@ class RowBuffer:
         """Return the input line number on which the buffered row at index `at` ends."""
         return self.lines_before + at + 1 + "".join(self.records[: at + 1]).count(self.line_break)
 
+    def lines_of(self, indexes: Sequence[int]) -> list[int]:
+        """Like `line_of`, for many rows."""
+        if self.line_break not in "".join(self.records):
+            return [self.lines_before + at + 1 for at in indexes]
+        breaks = list(accumulate(record.count(self.line_break) for record in self.records))
+        return [self.lines_before + at + 1 + breaks[at] for at in indexes]
+
     def context_of(self, at: int) -> str:
         """Return the error context for a row: its table and line."""
-        return f"COPY {self.table}, line {self.line_of(at)}"
+        return self.context_of_line(self.line_of(at))
+
+    def context_of_line(self, line: int) -> str:
+        return f"COPY {self.table}, line {line}"
 
     def context_with_text(self, at: int) -> str:
         """Return the error context for a row, including the text of its record."""
@@ -67,7 +78,7 @@ class RowBuffer:
     def context_of_next(self, record: str) -> str:
         """Return the error context, with table and line number, for the record that follows the buffered rows."""
         line = self.line_of(len(self.records) - 1) + 1 + record.count(self.line_break)
-        return f"COPY {self.table}, line {line}"
+        return self.context_of_line(line)
 
 
 def quote_for_context(text: str) -> str:

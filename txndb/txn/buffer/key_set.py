@@ -35,6 +35,10 @@ class KeySet:
             self._highest_key = max(self._highest_key, *new_keys)
             self._buffer.put_all(new_keys)
 
+    def can_check_cheaply(self, keys: Sequence[bytes]) -> bool:
+        """Return whether `add_distinct` would read no scratch file for these keys."""
+        return not self._buffer.has_spilled or not keys or self._highest_key < min(keys)
+
     def add_distinct(self, keys: Sequence[bytes]) -> int | None:
         """Add keys, and return the position of the first one that was in the set already or is repeated, if any."""
         if keys and self._highest_key < keys[0] and all(map(lt, keys, keys[1:])):

@@ -6,6 +6,8 @@ they are stored as the data arrives, like the entries of a new index. The commit
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
+
 from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.ddl.index_data.backfill import IndexWriter, NewEntries
@@ -27,10 +29,13 @@ class BulkLoader:
         self._entries = NewEntries(codec, indexes, x, unique_violation)
         self.writer = IndexWriter(kv, txn, codec.table.locations)
 
-    async def insert(self, rows: Rows, x: ExecContext) -> int:
-        """Store more rows and return their number, or raise the error of the first one that fails."""
+    async def insert(self, rows: Rows, x: ExecContext, lines: Callable[[], Sequence[int]]) -> int:
+        """Store more rows and return their number, or raise the error of the first one that fails.
+
+        A duplicate key may be noticed only by `finish`, which needs the rows' `lines` for that.
+        """
         rows, error = await self._target.complete_batch(rows, x)
-        writes = self._entries.of(rows)
+        writes = self._entries.of(rows, lines)
         if error is not None:
             raise error
         await self.writer.write(writes)
@@ -38,6 +43,11 @@ class BulkLoader:
         if (published := self._target.writer.published) is not None:
             published.on_written(txn_of(x), [], rows)
         return len(rows)
+
+    async def finish(self) -> None:
+        """Write the remaining entries. The `row` of an error for a duplicate key is its line."""
+        await self._entries.check_remaining()
+        await self.writer.finish()
 
 
 async def bulk_loader_for(block: Block, target: ResultRelation, x: ExecContext) -> BulkLoader | None:

@@ -258,9 +258,12 @@ class CopyFrom:
             self.loader = await bulk_loader_for(self.block, self.insert.target, self.x)
         try:
             rows, indexes = await self._wanted(given, indexes)
-            inserted_count = (
-                await (self.loader or self.insert).insert(rows, self.x) if rows or self.found.calls else 0
-            )
+            if not rows and not self.found.calls:
+                inserted_count = 0
+            elif self.loader is not None:
+                inserted_count = await self.loader.insert(rows, self.x, partial(batch.lines_of, indexes))
+            else:
+                inserted_count = await self.insert.insert(rows, self.x)
         except SqlError as error:
             if error.row is not None:
                 unique = error.code == SqlState.UNIQUE_VIOLATION
@@ -281,7 +284,7 @@ class CopyFrom:
         await self._take(b"", last=True)
         try:
             if self.loader is not None:
-                await self.loader.writer.finish()
+                await self._finish_loading(self.loader)
             if self.found.calls and not self.count:  # statement triggers fire even without rows
                 await self._execution.run_step(self._flush)
             if self.skipper is not None:
@@ -294,6 +297,14 @@ class CopyFrom:
         elif self.then is not None:
             await self.then()
         self.on_success()
+
+    async def _finish_loading(self, loader: BulkLoader) -> None:
+        try:
+            await loader.finish()
+        except SqlError as error:
+            if error.row is not None:
+                error.context = self.batch.context_of_line(error.row)
+            raise
 
     async def abort(self, message: str) -> None:
         """Fail the COPY because the client gave up or took too long."""

@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from itertools import chain
 from operator import itemgetter
 from typing import Any
@@ -43,6 +44,7 @@ from txndb.sql.ddl.index_data.index_columns import (
     reserve_position,
     with_new_column,
 )
+from txndb.sql.ddl.index_data.uniqueness import UniqueKeys
 from txndb.sql.executor.codegen import Codegen
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.scans.pushdown import Rows as AllRows
@@ -305,13 +307,17 @@ class NewEntries:
         self._indexes = indexes
         self._duplicate = duplicate
         self._env = x.env
-        self._seen = {index.id: x.new_key_set() for index in indexes}
+        self._keys = {index: UniqueKeys(index.index.columns, x) for index in indexes}
         self.row_count = 0
         self.primary_key_bytes = 0
 
-    def of(self, rows: list[Row]) -> list[Write]:
-        """Return the index entries for a batch of rows. Raise 23505 for the first row with a duplicate key."""
+    def of(self, rows: list[Row], lines: Callable[[], Sequence[int]] | None = None) -> list[Write]:
+        """Return the index entries for a batch of rows. Raise 23505 for the first row with a duplicate key.
+
+        After the first batch, duplicates may go unnoticed until `check_remaining`. `lines` numbers the rows for that.
+        """
         codec = self._codec
+        lines = lines or partial(range, self.row_count, self.row_count + len(rows))
         self.row_count += len(rows)
         made: list[Write] = []
         taken: list[tuple[int, IndexCodec]] = []
@@ -329,7 +335,9 @@ class NewEntries:
                 if not (index.unique or index.index.deferral) or index.index.operators:
                     continue
                 keys = list(map(_KEY, writes)) if index.unique else deferrable_keys(index, held)
-            if (place := self._seen[index.id].add_distinct(keys)) is not None:
+            if (
+                place := self._keys[index].add(keys, held, partial(_held_lines, index, rows, lines))
+            ) is not None:
                 taken.append(([at for at, row in enumerate(rows) if index.holds(row)][place], index))
         if taken:
             at, index = min(taken, key=_KEY)
@@ -339,6 +347,27 @@ class NewEntries:
         for derived in codec.derived:
             made += [pair for row in rows for pair in derived.keys(row).items()]
         return made
+
+    async def check_remaining(self) -> None:
+        """Raise 23505 for the first duplicate that `of` has not noticed. The error's `row` is that row's line."""
+        found = [
+            (duplicate, index)
+            for index, keys in self._keys.items()
+            if (duplicate := await keys.first_remaining_duplicate()) is not None
+        ]
+        if found:
+            duplicate, index = min(found, key=lambda pair: pair[0].place)
+            row = tuple(map(duplicate.values.get, range(max(duplicate.values) + 1)))
+            error = self._duplicate(self._codec, index.index, row, self._env)
+            error.row = duplicate.place
+            raise error
+
+
+def _held_lines(index: IndexCodec, rows: list[Row], lines: Callable[[], Sequence[int]]) -> Sequence[int]:
+    """Return the lines of the rows that an index has entries for."""
+    if index.index.where < 0:
+        return lines()[: len(rows)]
+    return [line for line, row in zip(lines(), rows, strict=False) if index.holds(row)]
 
 
 async def backfill_index(c: DdlContext, table: TableDesc, index: IndexDesc) -> None:
@@ -357,6 +386,7 @@ async def backfill_index(c: DdlContext, table: TableDesc, index: IndexDesc) -> N
 
     async with IndexWriter(c.kv, c.txn, [table.location_of(index)]) as writer:
         await each_row(c, codec, fill)
+        await entries.check_remaining()
 
 
 async def rewrite_table(
@@ -394,6 +424,7 @@ async def rewrite_table(
     await c.concurrency.before_locking_rows(c.catalog, (old.id,), rewrites=True)
     async with IndexWriter(c.kv, c.txn, new.locations) as writer:
         await each_row(c, source, fill)
+        await entries.check_remaining()
         c.discard(old, *old.all_indexes)
         if c.kv.version_in_use >= Since.LOGICAL_REPLICATION:
             await _hide_rewrite_from_slots(c, old, new, writer)
