@@ -12,6 +12,7 @@ import pytest
 
 from tests.support.cluster.lease_world import LEASE_US, LeaseWorld
 from txndb.errors import RetryError
+from txndb.releases.versions import Since
 from txndb.resources.limits import OUTCOME_TTLS_MAX
 from txndb.sim.clients import SimConnection
 from txndb.sim.machine.network import NetworkOptions
@@ -42,16 +43,13 @@ def test_M6_transaction_older_than_the_retention_period_of_outcome_records_can_c
     assert world.at(1, "SELECT v FROM t WHERE k = 1") == [(7,)]
 
 
-def test_M6_transaction_too_old_to_commit_gets_a_retry_error(world: LeaseWorld) -> None:
+def test_Z5_transaction_that_has_kept_its_locks_commits_at_any_age(world: LeaseWorld) -> None:
     connection = world.connect(2)
     world.execute(connection, "BEGIN", "UPDATE t SET v = 7 WHERE k = 1")
     world.at(1, "UPDATE t SET v = 2 WHERE k = 2")  # The range expires outcomes only if it has some.
     wait_outcome_ttls(world, OUTCOME_TTLS_MAX + 1)
-    with pytest.raises(RetryError) as caught:
-        world.execute(connection, "COMMIT")
-    assert caught.value.detail == "Reason: it lasted longer than outcomes are kept."
-    assert caught.value.cause == "too_old"
-    assert world.at(1, "SELECT v FROM t WHERE k = 1") == [(0,)]
+    world.execute(connection, "COMMIT")
+    assert world.at(1, "SELECT v FROM t WHERE k = 1") == [(7,)]
 
 
 def wait_outcome_ttls(world: LeaseWorld, times: int) -> None:
@@ -150,9 +148,11 @@ def test_M6_long_transactions_commit_to_ranges_in_which_they_held_no_lock(world:
     assert world.at(2, "SELECT nextval('calls')") == [(len(scripts) + 1,)]
 
 
-def test_statement_that_exceeds_the_longest_duration_is_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_statement_that_exceeds_the_longest_duration_of_an_old_cluster_version_is_not_repeated(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(committer, "OUTCOME_TTLS_MAX", 1)
-    world = LeaseWorld(started=1)
+    world = LeaseWorld(started=1, binary_version=Since.LOCKS_WITH_COMMIT - 1)
     ttl_s = world.node(1).options.outcome_ttl_us // 1_000_000
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)")
     with pytest.raises(RetryError, match="run for too long"):

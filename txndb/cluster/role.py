@@ -54,8 +54,8 @@ class PeriodicWork(Protocol):
     async def all_shared_snapshots(self) -> list[Timestamp]:
         """Return the timestamps of the snapshots that the sessions of all nodes have exported or imported."""
 
-    def shared_snapshots(self) -> list[int]:
-        """Return the timestamps of the snapshots that this node's sessions have exported or imported."""
+    def timestamps_in_use(self) -> list[tuple[int, int]]:
+        """Return the timestamps whose row versions this node's sessions may still read, each with its process id."""
 
 
 class NodeRole(HoldingNode, KV, Protocol):

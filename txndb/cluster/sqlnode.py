@@ -209,9 +209,9 @@ class SqlNode:
         survey = await self.services.sessions.survey()
         return [Timestamp(at) for session in survey.sessions for at in session.snapshots.values()]
 
-    def shared_snapshots(self) -> list[int]:
-        """Return the timestamps of the snapshots that this node's sessions have exported or imported."""
-        return [at for session in self.services.sessions.here for at in session.shared_snapshots().values()]
+    def timestamps_in_use(self) -> list[tuple[int, int]]:
+        sessions = self.services.sessions.here
+        return [(at, session.process_id) for session in sessions for at in session.timestamps_in_use()]
 
     async def new_session(self, user: str, database: str, options: dict[str, str]) -> Session:
         """Open a session. Raises 28000 for an unknown role, 3D000 for an unknown database."""

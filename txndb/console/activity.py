@@ -64,6 +64,7 @@ class ActivityPages:
         note = "The oldest transaction comes first."
         return (
             table("Lock waits", wait_heads, waits, "No session is waiting for a lock."),
+            _long_work(survey.sessions, now_us),
             table(title, heads, rows, "No client is connected.", note=note),
             pages,
         )
@@ -129,3 +130,22 @@ def _lock_kind(waiter: SessionState, awaiting_metadata: set[bytes]) -> str:
     if waiter.attempt in awaiting_metadata:
         return "metadata"
     return "row" if waiter.wants is None else "advisory"
+
+
+def _long_work(sessions: Iterable[SessionState], now_us: int) -> Html:
+    """List the sessions that copy rows, build an index concurrently, or write or read a backup."""
+    rows = [
+        (one.process_id, tag("code", one.query), duration(max(0, now_us - one.query_us)), done)
+        for one in sessions
+        if (done := _work_done(one))
+    ]
+    heads = ">pid", "*statement", ">running for", ">done"
+    return table("Progress", heads, rows[:ROWS], "No COPY, concurrent index build or backup is running.")
+
+
+def _work_done(session: SessionState) -> str:
+    if (copy := session.copy_statement) is not None:
+        return f"{copy.tuples_processed:,} rows, {size(copy.bytes_processed)}"
+    if (index := session.progress) is not None:
+        return f"{index.rows_done:,} of about {index.rows_total:,} rows"
+    return "" if session.copying is None else size(session.copying.bytes_done)

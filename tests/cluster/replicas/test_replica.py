@@ -291,7 +291,7 @@ class StubNode:
         self.limits = NodeLimits(versions_us=0)
         self.version_in_use = 2
         self.policy = self.options.policy
-        self.sql = SimpleNamespace(shared_snapshots=list, slot_protections=self._no_slots)
+        self.sql = SimpleNamespace(slot_protections=self._no_slots)
 
     async def _no_slots(self) -> list:
         return []

@@ -11,9 +11,9 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from txndb.cluster.identity import RECOVERED_KEY
+from txndb.cluster.replicas.store.capacity import low_space_bytes
 from txndb.cluster.role import NodeRole
 from txndb.primitives.metric_labels import with_labels
-from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sql.catalog.slots import Slot, delete_slot, put_slot, read_slot, read_slots
 from txndb.sql.catalog.virtual import ClusterSessions
 from txndb.sql.replication.slots import commit_alone
@@ -25,7 +25,6 @@ NOTICE_US: Final = 120_000_000
 """The least time for which a slot is at risk before it is invalidated, so that an alert can fire."""
 ORPHAN_US: Final = 30_000_000
 """A temporary slot is dropped when its session has not been found for this long."""
-LOW_DISK_SHARE: Final = 0.05
 WARNING_FACTOR: Final = 3
 
 
@@ -97,9 +96,7 @@ class SlotMonitor:
             return None
         risks = []
         capacity = node.store.capacity
-        low_bytes = max(
-            2 * LOG_ROOM_BYTES_MIN, LOW_DISK_SHARE * (capacity.stored_bytes + capacity.free_bytes)
-        )
+        low_bytes = low_space_bytes(capacity.stored_bytes, capacity.free_bytes)
         if (
             status.retained_s * 1e6 > node.limits.versions_us
             and capacity.free_bytes < WARNING_FACTOR * low_bytes

@@ -20,6 +20,7 @@ from contextlib import suppress
 from txndb.cluster.housekeeping.clock_keeper import ClockKeeper
 from txndb.cluster.housekeeping.extent_keeper import ExtentKeeper
 from txndb.cluster.housekeeping.garbage import GarbageCollector
+from txndb.cluster.housekeeping.holds import HistoryHold
 from txndb.cluster.housekeeping.index import RangeIndex
 from txndb.cluster.housekeeping.split_queue import SplitQueue
 from txndb.cluster.placement.placement import Placement
@@ -66,6 +67,7 @@ class BackgroundTasks:
         self.split_queue = SplitQueue(node)
         self.garbage = GarbageCollector(node)
         self.extent_keeper = ExtentKeeper(node)
+        self._hold = HistoryHold(node, placement.store_pool)
         self._leader_checks = leader_checks.LeaderChecks(node, node.calls)
         self._collected_us = 0
         self._sheds_leases = False
@@ -146,6 +148,7 @@ class BackgroundTasks:
         self._node.store.active.begin_round()
         self.garbage.note_visited_ranges()
         self.extent_keeper.on_time()
+        self._hold.on_time()
         now_us = self._node.env.time.monotonic_us()
         late = now_us - self._asked_us > 2 * LIVENESS_S * 1e6
         self._asked_us = now_us

@@ -39,7 +39,6 @@ from txndb.releases.versions import Since
 from txndb.resources.limits import OUTCOME_TTLS_MAX
 from txndb.sql.backup.protected_timestamps import (
     ProtectedTimestamp,
-    ProtectedTimestamps,
     delete_expired_protections,
     read_protected_timestamps,
 )
@@ -88,8 +87,6 @@ class GarbageCollector:
         self._slot_protections: list[ProtectedTimestamp] = []
         self._protected_timestamps_read_us = 0
         """The wall time just before `_protected_timestamps` was read. Timestamps protected later are not in it."""
-        self._protected: int | None = 0
-        """The timestamp that this node protects for its sessions: 0 for none, or None after a failed change."""
         self._pending_batch: tuple[RangeId, Command, asyncio.Future[Effect]] | None = None
         self._turn = asyncio.Lock()
         self._empty_batches_left = EMPTY_BATCHES_MAX
@@ -119,7 +116,6 @@ class GarbageCollector:
         self._running = True
         self._empty_batches_left = EMPTY_BATCHES_MAX
         try:
-            await self._protect_snapshots()
             leaders = self._take_visited_leaders()
             if not leaders:
                 return
@@ -138,24 +134,6 @@ class GarbageCollector:
                         await collect(replica, replica.leaseholder)
         finally:
             self._running = False
-
-    async def _protect_snapshots(self) -> None:
-        """Protect the oldest exported or imported snapshot on this node from garbage collection, once its age reaches
-        half of the retention period for row versions.
-        """
-        node = self._node
-        cutoff = make_timestamp(max(0, node.clock.time.now_us() - node.limits.versions_us // 2))
-        oldest = min((at for at in node.sql.shared_snapshots() if at < cutoff), default=0)
-        if oldest == self._protected:
-            return
-        own = ProtectedTimestamps(node, f"snapshots of node {node.identity.node}")
-        with best_effort(TimeoutError):  # the next round tries again
-            async with asyncio.timeout(METADATA_TIMEOUT_S):
-                self._protected = None
-                if oldest:
-                    await own.add(ProtectedTimestamp(Timestamp(oldest), ()))
-                await own.release(0, (oldest or cutoff) - 1)
-                self._protected = oldest
 
     async def _read_protected_timestamps(self) -> list[ProtectedTimestamp] | None:
         """Read the protected timestamps, or return None if they cannot be read now."""

@@ -14,13 +14,16 @@ from txndb.cluster.placement.values import ZONE_OPTIONS
 from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.role import NodeRole
 from txndb.primitives.datum import Datum
-from txndb.primitives.ids import NodeId, RangeId, ReplicaId, physical_us
+from txndb.primitives.ids import NodeId, RangeId, ReplicaId, Timestamp, physical_us
 from txndb.ranges.descriptor import RangeDescriptor, node_of
+from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, read_protections_in_force
 from txndb.sql.catalog.activity import StatementCounts, StatementKey
 from txndb.sql.catalog.descriptors import TableDesc, TablespaceDesc
+from txndb.sql.catalog.slots import read_slots
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import INTERNAL, VirtualColumn, VirtualTable
 from txndb.sql.ddl.placement.spans import key_text
+from txndb.sql.replication.slots import snapshot_of
 from txndb.sql.session.shared.cluster import RangeShape
 from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.types.core import lookup_type
@@ -40,6 +43,7 @@ _COLUMNS: Final = {
     "size_bytes detail:text",
     "commits": "userid:oid dbid:oid queryid query:text commits mean_ranges:float8",
     "memory": "node_id kind:text pid:int4 bytes spillable_bytes",
+    "history_holds": "kind:text holder:text since:timestamptz expires:timestamptz",
 }
 """The columns of each table. A column without a type is an int8."""
 
@@ -90,6 +94,7 @@ class InternalTables:
             "columnar_copies": self._columnar_copies,
             "commits": self._commits,
             "memory": self._memory,
+            "history_holds": self._history_holds,
         }
         return [
             VirtualTable(
@@ -136,6 +141,20 @@ class InternalTables:
     async def _memory(self, catalog: Catalog) -> Rows:
         uses = (await self._services.sessions.survey()).memory
         return [(use.node, use.kind, use.process_id, use.bytes, use.spillable_bytes) for use in uses]
+
+    async def _history_holds(self, catalog: Catalog) -> Rows:
+        """List what keeps row versions beyond the limit `versions`, oldest first."""
+        node = self._node
+        holds = [(one.at, one.until, *_holder_of(one)) for one in await read_protections_in_force(node)]
+        slots = (slot for slot in await read_slots(node.snapshot()) if not slot.invalid_reason)
+        holds += [(snapshot_of(slot), 0, "replication slot", slot.name) for slot in slots]
+        offset_us = node.clock.time.offset_us + UNIX_EPOCH_US
+
+        def shown(at: int) -> int | None:
+            return physical_us(Timestamp(at)) - offset_us if at else None
+
+        holds.sort(key=lambda hold: hold[0])
+        return [(kind, holder, shown(at), shown(until)) for at, until, kind, holder in holds]
 
     async def _nodes(self, catalog: Catalog) -> Rows:
         _, ranges, leaders = await self._collect()
@@ -291,3 +310,12 @@ def _role(descriptor: RangeDescriptor, member: ReplicaId) -> str:
     if member in descriptor.replicas:
         return "voter"
     return "learner" if member in descriptor.learners else "outgoing"
+
+
+def _holder_of(protected: ProtectedTimestamp) -> tuple[str, str | None]:
+    """Return the kind of a stored protected timestamp, and the id of its holder if it has one."""
+    if protected.process_id:
+        return "session", str(protected.process_id)
+    if protected.job_id:
+        return "job", str(protected.job_id)
+    return "outside engine" if protected.until else "backup", None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from txndb.cluster.housekeeping.holds import HistoryHold
 from txndb.cluster.replicas.snapshots import IncomingSnapshot
 from txndb.cluster.replicas.store.compactor import LogCompactor
 from txndb.cluster.replicas.store.installer import SnapshotInstaller
@@ -59,5 +60,6 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "live-only": [Variant(RecentDeletions, "since", _no_deletions)],
     "Z4": [Variant(ExtentMap, "save", _save_later)],
     "Z4-snapshot": [Variant(VersionedEngine, "_place", _place_unnoticed)],
+    "Z5": [Variant(HistoryHold, "on_time", lambda hold: None)],
     "P5": [Variant(RightHalves, "_sync", _skip_sync)],
 }

@@ -880,6 +880,7 @@ CANARIES: Final = (
         scene=BANK.but("isolate", raft=TRUNCATING_RAFT, seconds=5.0),
         caught_by="promises of leaseholders",
     ),
+    Canary("Z5", "running work holds no old versions", script="stories/Z5_running_work"),
     Canary(
         "live-only",
         "a scan misses the rows that were deleted after its snapshot",

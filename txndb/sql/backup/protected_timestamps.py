@@ -38,6 +38,8 @@ class ProtectedTimestamp(msgspec.Struct, frozen=True, omit_defaults=True):
     """For a *timed* protection, the timestamp at which it expires (rule U7). Since cluster version 16."""
     only: tuple[int, ...] = ()
     """If this is not empty, all other tables are spared. Since cluster version 16."""
+    process_id: int = 0
+    """For the *hold* of a node's running work (rule Z5), the session that needs the oldest versions."""
 
     def is_in_force(self, now_us: int, backup_hold_us: int) -> bool:
         if self.until:
@@ -97,6 +99,20 @@ async def protect_until(kv: KV, tables: Mapping[int, Iterable[int]], at: Timesta
     await run(kv, write)
 
 
+async def set_hold(kv: KV, node_id: int, hold: ProtectedTimestamp | None) -> None:
+    """Replace or delete the timed protection of a node's running work."""
+    key = _TIMED + b"node" + node_id.to_bytes(8, "big")
+
+    async def write(txn: Txn) -> None:
+        if hold is None:
+            txn.delete(key)
+        else:
+            txn.put(key, msgspec.msgpack.encode(hold))
+        await txn.commit()
+
+    await run(kv, write)
+
+
 async def delete_expired_protections(kv: KV) -> None:
     """Delete the timed protections that have expired."""
     now_us = kv.clock.time.now_us()
@@ -118,7 +134,7 @@ async def delete_expired_protections(kv: KV) -> None:
 
 
 class ProtectedTimestamps:
-    """The protected timestamps of one backup location, or of the snapshots that one node's sessions share."""
+    """The protected timestamps of one backup location."""
 
     def __init__(self, kv: KV, address: str) -> None:
         self._kv = kv

@@ -41,6 +41,17 @@ class CopyProgress(msgspec.Struct):
     parts_done: int = 0
 
 
+class CopyStatement(msgspec.Struct):
+    """How far a COPY has come, as pg_stat_progress_copy shows it. `table_id` is 0 for a query."""
+
+    command: str
+    table_id: int
+    bytes_processed: int = 0
+    tuples_processed: int = 0
+    tuples_excluded: int = 0
+    tuples_skipped: int = 0
+
+
 class Connection(msgspec.Struct, frozen=True):
     """A session's network connection. Only a TCP connection has addresses."""
 
@@ -86,6 +97,7 @@ class SessionState(msgspec.Struct, kw_only=True):
     wants: AdvisoryLock | None
     progress: IndexProgress | None
     copying: CopyProgress | None = None
+    copy_statement: CopyStatement | None = None
     tls: dict[str, str | int | bool | None] = {}
     """The session's columns of pg_stat_ssl. A node of an older release does not report them."""
     role_id: int = ROOT_ROLE_ID

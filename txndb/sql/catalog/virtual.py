@@ -23,6 +23,7 @@ from txndb.sql.catalog.activity import (
     ClusterActivity,
     Connection,
     CopyProgress,
+    CopyStatement,
     IndexProgress,
     SlotUse,
     StatementFilter,
@@ -257,6 +258,7 @@ class SessionInfo(msgspec.Struct):
     progress: IndexProgress | None = None
     """The progress of the session's CREATE INDEX CONCURRENTLY."""
     copying: CopyProgress | None = None
+    copy_statement: CopyStatement | None = None
     role_id: int = ROOT_ROLE_ID
     """The role id of `user`, the current user, whose privileges are checked."""
     session_role_id: int = ROOT_ROLE_ID

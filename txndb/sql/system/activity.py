@@ -1,4 +1,4 @@
-"""Views of the cluster's session activity: pg_stat_activity, pg_locks, pg_stat_progress_create_index."""
+"""Views of the cluster's session activity: pg_stat_activity, pg_locks, and those of progress."""
 
 from __future__ import annotations
 
@@ -155,6 +155,21 @@ def pg_stat_progress_create_index(view: View) -> Iterator[Row]:
                 "phase": one.progress.phase,
                 "tuples_total": one.progress.rows_total,
                 "tuples_done": one.progress.rows_done,
+            }
+
+
+def pg_stat_progress_copy(view: View) -> Iterator[Row]:
+    for one in view.info.survey.sessions:
+        if (copy := one.copy_statement) is not None and _may_watch(view, one):
+            yield _who(one) | {
+                "relid": copy.table_id,
+                "command": copy.command,
+                "type": "PIPE",
+                "bytes_processed": copy.bytes_processed,
+                "bytes_total": 0,
+                "tuples_processed": copy.tuples_processed,
+                "tuples_excluded": copy.tuples_excluded,
+                "tuples_skipped": copy.tuples_skipped,
             }
 
 

@@ -242,24 +242,24 @@ class Committer:
         return None
 
     async def _renew(self, age_us: int) -> None:
-        """Continue under a new attempt id, or fail if the transaction has exceeded the limit on its duration.
+        """Continue under a new attempt id, at any age (rule Z5). An older cluster version limits the age instead.
 
         A range in which it took its first lock late, or has none yet, would refuse the old id as too old (rule M6). The
         old attempt has sent no request that could commit it, so it needs no outcome.
         """
         gateway = self._gateway
-        if age_us > OUTCOME_TTLS_MAX * gateway.outcome_ttl_us:
-            raise TransactionTooLongError(
-                "could not serialize access: the transaction has run for too long to commit",
-                detail=f"Reason: {reasons.OUTLIVED_RETENTION}.",
-                hint="Divide the work into shorter transactions.",
-            )
         if gateway.version_in_use >= Since.LOCKS_WITH_COMMIT:
             # Each range passes the locks on at the successor's first request, or when it finds the old attempt gone.
             successor = await self._name_successor()
             # A leaseholder would recall an entry without a successor, which ends all reclaiming (Y2).
             await held_locks.release_strays(gateway.sender, self._attempt)
             self._continue_as(successor)
+        elif age_us > OUTCOME_TTLS_MAX * gateway.outcome_ttl_us:
+            raise TransactionTooLongError(
+                "could not serialize access: the transaction has run for too long to commit",
+                detail=f"Reason: {reasons.OUTLIVED_RETENTION}.",
+                hint="Divide the work into shorter transactions.",
+            )
 
     async def _name_successor(self) -> api.TxnMeta:
         """Choose the id of the attempt that inherits this one's locks, and tell the leaseholders."""

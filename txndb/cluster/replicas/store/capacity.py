@@ -31,6 +31,12 @@ from txndb.storage.versioned import VersionedEngine
 ENTRY_ROOM_BYTES_MIN: Final = LOG_ROOM_BYTES_MIN // 2
 SHORT_US_MAX: Final = 2_000_000
 """If data that is not applied or resolved claims the free space for this long, the disk counts as full."""
+LOW_DISK_SHARE: Final = 0.05
+
+
+def low_space_bytes(stored_bytes: int, free_bytes: int) -> float:
+    """Return the free space below which no slot or session may keep old row versions any longer (rule X16)."""
+    return max(2 * LOG_ROOM_BYTES_MIN, LOW_DISK_SHARE * (stored_bytes + free_bytes))
 
 
 class Capacity:

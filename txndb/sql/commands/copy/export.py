@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql import types
+from txndb.sql.catalog.activity import CopyStatement
 from txndb.sql.copy.binary import HEADER, TRAILER, row_writer
 from txndb.sql.copy.layout import Layout, copied_columns, layout_of
 from txndb.sql.copy.writing import header_line, line_writer
@@ -31,6 +32,7 @@ from txndb.sql.session.session import Session
 async def copy_to(session: Session, node: ast.Copy, block: Block | None) -> Result:
     query = node.query
     table_columns = None
+    table_id = 0
     if query is None:
         assert node.table is not None
         targets = tuple(ast.Target(expr=ast.ColumnRef(parts=(c,))) for c in node.columns) or (
@@ -47,25 +49,31 @@ async def copy_to(session: Session, node: ast.Copy, block: Block | None) -> Resu
             copied = copied_columns(found_table, node)
             targets = tuple(ast.Target(expr=ast.ColumnRef(parts=(c,))) for c in copied)
         if found_table is not None:
+            table_id = found_table.id
             table_columns = [column.name for column in found_table.columns if not column.hidden]
         body = ast.Select(targets=targets, from_=(ast.TableRef(name=replace(node.table, only=True)),))
         query = ast.Query(body=body, pos=node.pos)
     # The query has no text of its own, so its syntax tree is the cache key.
     source = Source(repr(query), node=query)
-    destination = _ToCopy(session, node, table_columns)
+    progress = session.context.info.copy_statement = CopyStatement("COPY TO", table_id)
+    destination = _ToCopy(session, node, table_columns, progress)
     try:
         await session.runner.run(source, (), block, destination)
     except TxndbError as error:
         if destination.copy is None:
             raise
         destination.copy.error = await session.transactions.failed(error)
+    finally:
+        session.context.info.copy_statement = None
     return Result("COPY", copy=destination.copy)
 
 
 class CopyTo:
     """A running COPY TO STDOUT, over which the caller iterates to get the data."""
 
-    def __init__(self, session: Session, layout: Layout, output: Sequence[OutputColumn]) -> None:
+    def __init__(
+        self, session: Session, layout: Layout, output: Sequence[OutputColumn], progress: CopyStatement
+    ) -> None:
         self.binary = layout.binary
         self.column_count = len(output)
         self.then: Callable[[], Awaitable[None]] | None = None
@@ -77,7 +85,8 @@ class CopyTo:
         """
         self._guard = session.guard
         self._since_s = asyncio.get_running_loop().time()
-        self._count = 0
+        self._info = session.context.info
+        self._progress = progress
         self._first: deque[list[bytes]] = deque()
         self._rest: RowStream | None = None
         self._may_be_cancelled = True
@@ -105,6 +114,7 @@ class CopyTo:
                 await asyncio.sleep(0)
 
     async def __aiter__(self) -> AsyncIterator[list[bytes]]:
+        self._info.copy_statement = self._progress
         try:
             if self.error is not None:
                 raise self.error
@@ -116,27 +126,34 @@ class CopyTo:
                 async for batch in self._rest:
                     yield self._encode(batch)
         finally:
+            self._info.copy_statement = None
             if self._rest is not None:
                 await self._rest.close()
         if self.binary:
-            yield [TRAILER if self._count else HEADER + TRAILER]
+            yield [TRAILER if self._progress.tuples_processed else HEADER + TRAILER]
         if self.then is not None:
             await self._guard.run(self.then(), self._since_s)
-        self.tag = f"COPY {self._count}"
+        self.tag = f"COPY {self._progress.tuples_processed}"
         self.on_success()
 
     def _encode(self, rows: list[Row]) -> list[bytes]:
         lines = self._lines(rows)
-        if self.binary and lines and not self._count:  # The header goes with the first row.
+        if (
+            self.binary and lines and not self._progress.tuples_processed
+        ):  # The header goes with the first row.
             lines[0] = HEADER + lines[0]
-        self._count += len(rows)
+        self._progress.tuples_processed += len(rows)
+        self._progress.bytes_processed += sum(map(len, lines))
         return lines
 
 
 class _ToCopy(Destination[None]):
     """Sends the rows to the client as COPY data. The options are checked before the statement runs."""
 
-    def __init__(self, session: Session, node: ast.Copy, table_columns: list[str] | None) -> None:
+    def __init__(
+        self, session: Session, node: ast.Copy, table_columns: list[str] | None, progress: CopyStatement
+    ) -> None:
+        self._progress = progress
         self.copy: CopyTo | None = None
         self._session = session
         self._node = node
@@ -150,5 +167,5 @@ class _ToCopy(Destination[None]):
         names = [column.name for column in output]
         encoding = session.context.settings.get("client_encoding")
         layout = layout_of(self._node, encoding, names, self._table_columns or names)
-        self.copy = CopyTo(session, layout, output)
+        self.copy = CopyTo(session, layout, output, self._progress)
         await self.copy.start(execution)

@@ -18,6 +18,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.modify.targets import has_instead, view_as_table
 from txndb.sql.bridge import interruptible
+from txndb.sql.catalog.activity import CopyStatement
 from txndb.sql.catalog.descriptors import TableDesc, ViewDesc, column_type
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.commands.copy.bulk_load import BulkLoader, bulk_loader_for
@@ -86,6 +87,7 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
         if layout.skips_bad_rows:
             assert isinstance(found.plan.root, InsertPlan)
             copy.skipper = RowSkipper(session, node.options, found.plan.root, names)
+        info.copy_statement = copy.progress
         return Result("COPY", copy=copy)
     except BaseException as error:
         if owns_block:
@@ -174,6 +176,7 @@ class CopyFrom:
         each batch. A row may reference a later one, and AFTER triggers must see all rows.
         """
         self.count = 0
+        self.progress = CopyStatement("COPY FROM", table.id)
         self._is_into_view = any(trigger.timing == "INSTEAD" for trigger in table.triggers)
         """All rows then count, whatever the trigger returns."""
         self.skipper: RowSkipper | None = None
@@ -207,6 +210,7 @@ class CopyFrom:
             for start in range(0, len(chunk) or 1, PIECE_BYTES_MAX):
                 piece = chunk[start : start + PIECE_BYTES_MAX]
                 self._unflushed_bytes += len(piece)
+                self.progress.bytes_processed += len(piece)
                 try:
                     # The piece may complete a large value.
                     await interruptible(partial(self.reader.feed, piece, batch, last=last))
@@ -250,6 +254,7 @@ class CopyFrom:
         if self.skipper is not None and given:
             indexes = await self.skipper.good_rows(batch, taken_count, self.x)
             given = [given[at] for at in indexes]
+            self.progress.tuples_skipped += taken_count - len(given)
             if not given:
                 batch.clear(taken_count)
                 self._unflushed_bytes = 0
@@ -270,6 +275,8 @@ class CopyFrom:
                 error.context = (batch.context_of if unique else batch.context_with_text)(indexes[error.row])
             raise
         self.count += len(rows) if self._is_into_view else inserted_count
+        self.progress.tuples_processed = self.count
+        self.progress.tuples_excluded += len(given) - len(rows)
         batch.clear(taken_count)
         self._unflushed_bytes = 0
         if self.x.changed is not None and not self.checks_at_end:
@@ -278,6 +285,7 @@ class CopyFrom:
     async def finish(self) -> str:
         """Handle the end of the data, and return the command tag."""
         await self._run_guarded(self._finish())
+        self.session.context.info.copy_statement = None
         return f"COPY {self.count}"
 
     async def _finish(self) -> None:
@@ -311,6 +319,7 @@ class CopyFrom:
         raise await self._fail(QueryCanceledError(f"COPY from stdin failed: {message}"))
 
     def _stop_sending(self) -> None:
+        self.session.context.info.copy_statement = None
         if self.loader is not None:
             self.loader.writer.abandon()
 

@@ -116,6 +116,7 @@ class BackendStatus:
             wants=self._context.locks.wanted,
             progress=info.progress,
             copying=info.copying,
+            copy_statement=info.copy_statement,
             is_queued=self._context.flow.queue is not None,
             snapshots=self.shared_snapshots(),
             slots=info.slots,
@@ -145,6 +146,26 @@ class BackendStatus:
         return (
             self.slot_snapshots if block is None or block.state.is_aborted else block.shared_snapshots or {}
         )
+
+    def timestamps_in_use(self) -> list[int]:
+        """Return the timestamps whose row versions the session may still read (rule Z5).
+
+        A session that has been idle for as long as versions are kept has only its shared snapshots, because other
+        sessions may work with those.
+        """
+        timestamps = list(self.shared_snapshots().values())
+        guard = self._guard
+        services = self._context.services
+        is_running = guard.runs or self._context.info.copy_statement is not None
+        block = self._transactions.latest if is_running else self._open_block()
+        if block is None or block.state.is_aborted:
+            return timestamps
+        idle_us = services.wall_us() - max(guard.began_us, guard.ended_us)
+        if is_running or not block.explicit or idle_us < services.kv.limits.versions_us:
+            # A read-write transaction reads and ingests at no timestamp below its start.
+            at = block.snapshot.timestamp if block.snapshot is not None else block.txn and block.txn.age[0]
+            timestamps += [at] if at else []
+        return timestamps
 
     def patient_wait(self) -> PatientWait | None:
         """Return the session's wait if it never wounds its blocker, and others could be waiting for the session."""

@@ -70,8 +70,8 @@ class RegisteredSession(Holder, Protocol):
     def state(self) -> SessionState:
         """Report the session's current activity."""
 
-    def shared_snapshots(self) -> dict[str, int]:
-        """Return the timestamps of the snapshots that the open transaction has exported or imported, by identifier."""
+    def timestamps_in_use(self) -> list[int]:
+        """Return the timestamps whose row versions the session may still read (rule Z5)."""
 
     def patient_wait(self) -> PatientWait | None:
         """Return the session's wait if it never wounds its blocker, and others could be waiting for the session."""

@@ -1,0 +1,80 @@
+"""Running work keeps the row versions that it needs, and nothing else does for long (rule Z5)."""
+
+import pytest
+
+from tests.support.cluster.lease_world import LeaseWorld
+from txndb.errors import SnapshotTooOldError
+from txndb.sim.machine.process import SHORT_VERSIONS_US
+from txndb.sql.ddl.index_data import backfill
+
+TTL_S = SHORT_VERSIONS_US / 1e6
+HOLDS = "SELECT kind, holder FROM txndb_internal.history_holds"
+
+
+@pytest.fixture
+def world():
+    world = LeaseWorld()
+    world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)", "INSERT INTO t VALUES (1, 0), (2, 0), (3, 0)")
+    return world
+
+
+def reader_of_old_rows(world):
+    reader = world.connect(2)
+    [(process_id,)] = world.execute(reader, "BEGIN READ ONLY", "SELECT pg_backend_pid() FROM t LIMIT 1")
+    world.at(1, "UPDATE t SET v = 1")
+    return reader, str(process_id)
+
+
+def keep_reading(world, reader, seconds):
+    for _ in range(round(2 * seconds)):
+        world.wait(0.5)
+        assert world.execute(reader, "SELECT sum(v) FROM t") == [(0,)]
+
+
+def test_z5_snapshot_in_use_outlasts_the_history_and_a_view_names_its_session(world):
+    reader, process_id = reader_of_old_rows(world)
+    assert world.at(3, HOLDS) == []
+    keep_reading(world, reader, 1.7 * TTL_S)
+    assert world.at(3, HOLDS) == [("session", process_id)]
+    world.execute(reader, "COMMIT")
+    world.wait(1.5)
+    assert world.at(3, HOLDS) == []
+
+
+def test_z5_hold_ends_at_the_limit_backup_hold(world):
+    reader, _ = reader_of_old_rows(world)
+    with pytest.raises(SnapshotTooOldError):
+        keep_reading(world, reader, 4 * TTL_S)
+
+
+def test_z5_idle_session_holds_nothing(world):
+    reader, _ = reader_of_old_rows(world)
+    world.wait(1.9 * TTL_S)
+    assert world.at(3, HOLDS) == []
+    with pytest.raises(SnapshotTooOldError):
+        world.execute(reader, "TABLE t")
+
+
+def test_z5_hold_of_a_dead_node_expires(world):
+    reader, _ = reader_of_old_rows(world)
+    keep_reading(world, reader, TTL_S)
+    world.hosts[1].kill()
+    assert world.at(3, HOLDS)
+    world.wait(2 * TTL_S)
+    assert world.at(3, HOLDS) == []
+
+
+def test_z5_nearly_full_disk_of_another_node_ends_the_hold(world, monkeypatch):
+    reader, _ = reader_of_old_rows(world)
+    monkeypatch.setattr(world.node(3).engine, "disk_bytes", lambda: 10**18)
+    with pytest.raises(SnapshotTooOldError):
+        keep_reading(world, reader, 1.9 * TTL_S)
+    assert world.log_lines_with("may lose their old row versions: a disk is nearly full")
+
+
+def test_z5_index_build_ingests_its_entries_after_the_history_has_passed(world, monkeypatch):
+    monkeypatch.setattr(backfill, "BUFFERED_ROWS_MAX", 1)
+    slow = f"BEGIN PERFORM pg_sleep({0.55 * TTL_S}); RETURN x; END"
+    world.at(1, f"CREATE FUNCTION slow(x int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ {slow} $$")
+    world.at(2, "CREATE INDEX ON t (slow(k))")
+    assert world.at(1, "SELECT count(*) FROM pg_index WHERE indrelid = 't'::regclass") == [(2,)]
