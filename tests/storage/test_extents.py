@@ -7,7 +7,15 @@ import pytest
 
 from tests.support.breadth import first_seeds_in_gate
 from tests.support.storage.versioned import migrated
-from txndb.encoding.keys import DATA, KEY_MAX, TRANSIENT_INDEX_ID, data_span, encode_int, table_prefix
+from txndb.encoding.keys import (
+    DATA,
+    KEY_MAX,
+    TRANSIENT_INDEX_ID,
+    data_key,
+    data_span,
+    encode_int,
+    table_prefix,
+)
 from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.storage import extent_garbage, extent_sizes, extents, history, mvcc, recent_changes
 from txndb.storage.engine import WriteBatch
@@ -56,11 +64,9 @@ def remove(engine, garbage):
 
 def collection(engine, threshold, rows_max=1_000):
     """Collect garbage as a leader does, and yield between the steps."""
-    for extent in engine.extents.within(*ALL):
-        if extent.summary.due_ts <= threshold:
-            for garbage in extent_garbage.walk(engine, extent, threshold, rows_max):
-                remove(engine, garbage)
-                yield True
+    for garbage in extent_garbage.walk(engine, *ALL, threshold, rows_max):
+        remove(engine, garbage)
+        yield True
 
 
 def changes(engine, since, pairs_max):
@@ -201,3 +207,16 @@ def test_size_of_a_key_with_many_versions_is_measured_in_bounded_steps(monkeypat
     counts = [engine.physical.pair_count for _ in extent_sizes.measure(engine, *ALL, 1_000)]
     assert max(later - earlier for earlier, later in pairwise([0, *counts])) <= 15
     assert sum(extent.summary.old_bytes for extent in engine.extents.within(*ALL)) == 199 * 15
+
+
+def test_z4_walk_stays_in_its_span_although_extents_are_merged_across_its_end():
+    engine = migrated(MemoryEngine())
+    for ts in (10, 20):
+        write(engine, [b"a", b"b", b"c"], ts, b"v")
+    low, high = data_span(b"", b"c")
+    engine.extents.divide(data_span(b"b", b"c")[0])
+    steps = extent_garbage.walk(engine, low, high, 20, 1_000)
+    found = next(steps).versions
+    engine.extents.merge_with_next(engine.extents.within(low, high)[-1])
+    found += [key for garbage in steps for key in garbage.versions]
+    assert found == [data_key(b"a", 10), data_key(b"b", 10)]

@@ -110,8 +110,8 @@ class SplitCommand(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False
 class GcCommand(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
     """Raise the GC threshold, and delete the versions in [start, end) that no read at or above it can see.
 
-    To bound the work, it deletes at most `rows_max` versions, and stops soon after examining `examined_max`. From
-    cluster version 22 on, its span is empty, and `RemoveVersionsCommand` does the deleting.
+    To bound the work, it deletes at most `rows_max` versions, and stops soon after examining `examined_max`. With an
+    empty span, it only raises the threshold.
     """
 
     term: int
@@ -270,14 +270,13 @@ class RevokeLocksCommand(msgspec.Struct, frozen=True, array_like=True, tag=33, g
 
 
 class RemoveVersionsCommand(msgspec.Struct, frozen=True, array_like=True, tag=34, gc=False):
-    """Raise the GC threshold, and delete versions that no read at or above it can see. Since cluster version 22.
+    """Delete versions that no read at or above the GC threshold can see. Since cluster version 22.
 
-    The leader has found them, so applying the command reads nothing (rule Z4).
+    The leader has found them after the threshold was raised, so applying the command reads nothing (rule Z4).
     """
 
     term: int
     generation: int
-    threshold: Timestamp
     versions: list[bytes]
     """Their engine keys."""
     size_bytes: int

@@ -27,11 +27,24 @@ class Garbage(NamedTuple):
     """How much of the largest possible step this one was, from 0 to 1."""
 
 
-def walk(engine: VersionedEngine, extent: Extent, threshold: int, rows_max: int) -> Iterator[Garbage]:
-    """Yield the garbage of an extent in steps. Remove each part before asking for the next, or else end the walk.
+def walk(
+    engine: VersionedEngine, low: bytes, high: bytes, threshold: int, rows_max: int
+) -> Iterator[Garbage]:
+    """Yield the garbage in a span of data keys in steps. Remove each part before asking for the next, or else stop.
 
-    A walk that is completed sets the extent's next due time.
+    Extents may be merged between the steps, so each is cut to the span when its turn comes.
     """
+    while low < high:
+        engine.extents.divide(low)
+        engine.extents.divide(high)
+        extent = engine.extents.at(low)
+        low = extent.end
+        if extent.summary.due_ts <= threshold:
+            yield from _walk_extent(engine, extent, threshold, rows_max)
+
+
+def _walk_extent(engine: VersionedEngine, extent: Extent, threshold: int, rows_max: int) -> Iterator[Garbage]:
+    """Yield the garbage of one extent, and then set its next due time."""
     extent_end = extent.end
     start: bytes | None = _user_key(extent.start)[0]
     end, is_among_versions = _user_key(extent_end)

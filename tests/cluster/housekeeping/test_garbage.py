@@ -8,16 +8,19 @@ import dataclasses
 
 import pytest
 
+from tests.support.cluster.disk_space import set_free_space
 from tests.support.cluster.lease_world import OUTCOME_TTL_US, TABLES_RANGE, LeaseWorld
 from tests.support.waiting import do_nothing
 from txndb.cluster.housekeeping.garbage import GarbageCollector
-from txndb.encoding.keys import TABLES, data_span, prefix_end
+from txndb.cluster.replicas.store import Store
+from txndb.encoding.keys import TABLES, data_span, decode_data_key, prefix_end
 from txndb.errors import SnapshotTooOldError
 from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.ranges import keys
-from txndb.ranges.command import OutcomeGcCommand
+from txndb.ranges.command import IngestCommand, OutcomeGcCommand, RemoveVersionsCommand
 from txndb.ranges.state import apply
 from txndb.releases.versions import Since
+from txndb.sim.machine.disk import FREE_BYTES
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, ProtectedTimestamps
 from txndb.sql.catalog.store import garbage_span
 from txndb.storage import mvcc
@@ -216,3 +219,54 @@ def test_cluster_of_an_older_version_collects_versions_with_the_older_command():
     world.wait(2 * world.node(1).limits.versions_us / 1e6)
     assert versions(world) == {ROWS}
     assert not world.node(1).engine.extents.is_stored
+
+
+def test_z4_late_ingest_does_not_bring_back_a_row_whose_tombstone_is_being_collected(monkeypatch):
+    monkeypatch.setattr("txndb.cluster.housekeeping.background.BackgroundTasks._collect", lambda self: None)
+    world = LeaseWorld()
+    node = world.node(1)
+    world.at(1, "CREATE TABLE t (k int PRIMARY KEY)", "INSERT INTO t VALUES (1)")
+    replica = node.store.slots[TABLES_RANGE].replica
+    [(engine_key, stored)] = node.engine.iterate(*replica.state.spans()[-1])
+    key, ts = decode_data_key(engine_key)
+    world.at(1, "DELETE FROM t")
+    world.wait(node.limits.versions_us / 1e6 + 1)
+    collect_versions = GarbageCollector._collect_versions
+
+    async def after_proposing_an_ingest(collector, collected, holder):
+        if collected is replica:
+            older = mvcc.versions([(key, mvcc.decode_value(stored))], ts - 1)
+            generation = replica.state.descriptor.generation
+            ingest = IngestCommand(
+                holder.term, generation, ts - 1, writes=[], versions=older, lowest=key, highest=key
+            )
+            node.store.propose(replica, ingest)
+        await collect_versions(collector, collected, holder)
+
+    monkeypatch.setattr(GarbageCollector, "_collect_versions", after_proposing_an_ingest)
+    world.finish(world.hosts[0].incarnation.spawn(node.background_tasks.garbage.collect()))
+    assert list(node.engine.iterate(*replica.state.spans()[-1])) == []
+
+
+@pytest.mark.parametrize(("key_bytes", "free_bytes"), [(10, 4 << 20), (2_000, FREE_BYTES)])
+def test_z4_log_gets_no_list_of_keys_if_they_are_long_or_a_disk_is_full(key_bytes, free_bytes, monkeypatch):
+    world = LeaseWorld()
+    world.at(
+        1,
+        "CREATE TABLE t (k text PRIMARY KEY)",
+        "CREATE TABLE kept AS SELECT 7",
+        f"INSERT INTO t SELECT g || repeat('x', {key_bytes}) FROM generate_series(1, 60) g",
+        "DELETE FROM t",
+    )
+    set_free_space(world, 3, free_bytes)
+    named = []
+    propose = Store.propose
+
+    def record(store, replica, command):
+        if replica.range_id == TABLES_RANGE:
+            named.append(isinstance(command, RemoveVersionsCommand))
+        propose(store, replica, command)
+
+    monkeypatch.setattr(Store, "propose", record)
+    world.wait(2 * world.node(1).limits.versions_us / 1e6)
+    assert versions(world) == {0} and not any(named)

@@ -62,6 +62,8 @@ EMPTY_BATCHES_MAX: Final = 100
 """In how many ranges a round raises the GC threshold although nothing can be removed yet. Each of them must wake."""
 ROWS_MAX: Final = 1_000
 """The most removals in one batch."""
+NAMED_BYTES_MAX: Final = 64 * 1024
+"""The most bytes of keys that one command names."""
 ROUNDS_PER_TTL: Final = 32
 """How often a written range's GC threshold rises within the TTL of versions, and the most scans in that time. With a
 TTL of four hours, that is every 7.5 minutes.
@@ -248,34 +250,44 @@ class GarbageCollector:
         threshold = self._threshold(descriptor, node.clock.time.now_us())
         if threshold - state.gc_threshold < make_timestamp(node.limits.versions_us // ROUNDS_PER_TTL):
             return
-        for extent in node.engine.extents.within(*state.spans()[-1]):
-            if extent.summary.due_ts > threshold:
-                continue
-            for garbage in extent_garbage.walk(node.engine, extent, threshold, ROWS_MAX):
-                if garbage.versions and not await self._remove(replica, holder, threshold, garbage):
-                    return
-                await self._pause(garbage.share_of_step)
-                if replica.leaseholder is not holder or state.descriptor != descriptor:
-                    return
-        is_written = state.gc_threshold <= state.max_applied_ts
-        if state.gc_threshold < threshold and is_written and self._empty_batches_left:
+        low, high = state.spans()[-1]
+        if all(extent.summary.due_ts > threshold for extent in node.engine.extents.within(low, high)):
+            if state.max_applied_ts < state.gc_threshold or not self._empty_batches_left:
+                return
             self._empty_batches_left -= 1
-            start = descriptor.start
-            await self._apply(
-                replica, GcCommand(holder.term, descriptor.generation, threshold, start, start, ROWS_MAX)
-            )
+        # The threshold rises first. A late ingest below it could otherwise bring back a row whose tombstone is named.
+        raising = GcCommand(
+            holder.term, descriptor.generation, threshold, descriptor.start, descriptor.start, ROWS_MAX
+        )
+        if await self._apply(replica, raising) is None:
+            return
+
+        def is_unchanged() -> bool:
+            return replica.leaseholder is holder and state.descriptor == descriptor
+
+        for garbage in extent_garbage.walk(node.engine, low, high, threshold, ROWS_MAX):
+            if not is_unchanged() or (
+                garbage.versions and not await self._remove(replica, holder, threshold, garbage)
+            ):
+                return
+            await self._pause(garbage.share_of_step)
+            if not is_unchanged():
+                return
 
     async def _remove(
         self, replica: Replica, holder: Leaseholder, threshold: Timestamp, garbage: Garbage
     ) -> bool:
-        """Remove versions through the Raft log, and return whether that has applied."""
+        """Remove versions through the Raft log, and return whether that has applied.
+
+        The command names them if it can. Otherwise the replicas look for them again, which needs no room in the log.
+        """
+        store = self._node.store
         generation = holder.state.descriptor.generation
-        if self._node.version_in_use >= Since.EXTENTS:
-            removal = RemoveVersionsCommand(
-                holder.term, generation, threshold, garbage.versions, garbage.size_bytes
-            )
+        has_room = store.capacity.has_room and not store.resources.full_peers
+        is_small = sum(map(len, garbage.versions)) <= NAMED_BYTES_MAX
+        if has_room and is_small and self._node.version_in_use >= Since.EXTENTS:
+            removal = RemoveVersionsCommand(holder.term, generation, garbage.versions, garbage.size_bytes)
             return await self._apply(replica, removal) is not None
-        # Older releases look for the versions themselves.
         start, _ = decode_data_key(min(garbage.versions))
         last, _ = decode_data_key(max(garbage.versions))
         bytes_max = (

@@ -131,8 +131,8 @@ class SplitQueue:
         span = state.spans()[-1]
         for _ in extent_sizes.measure(self._node.engine, *span, extent_bytes):
             await asyncio.sleep(STEP_PAUSE_S)
-        if span != state.spans()[-1]:
-            return
+            if span != state.spans()[-1]:
+                return
         parts = self._node.engine.extents.within(*span)
         discount = compat.limit_split_discount(self._node.version_in_use, OLD_VERSION_DISCOUNT)
         weights = [_weight(part.summary, discount) for part in parts]

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Iterator
 
 from txndb.encoding.keys import data_span
+from txndb.errors import InternalError
 from txndb.primitives.ids import AttemptId, Timestamp
 from txndb.raft.types import Entry
 from txndb.ranges import keys
@@ -112,12 +113,16 @@ def apply_gc(state: RangeState, batch: WriteBatch, entry: Entry, command: GcComm
     collects_garbage=True,
     outdates_locks=False,
     brings_data=never,
-    highest_timestamp=lambda command: command.threshold,
+    highest_timestamp=no_timestamp,
 )
 def apply_removal(
     state: RangeState, batch: WriteBatch, entry: Entry, command: RemoveVersionsCommand
 ) -> Effect:
-    _raise_gc_threshold(state, batch, command.threshold)
+    low, high = state.spans()[-1]
+    if min(command.versions) < low or max(command.versions) >= high:
+        raise InternalError(
+            f"range {state.range_id}: a version to be removed lies outside the range's boundaries"
+        )
     for key in command.versions:
         batch.delete(key)
     _note_removal(state, command.versions, command.size_bytes)
