@@ -69,7 +69,7 @@ def test_z5_nearly_full_disk_of_another_node_ends_the_hold(world, monkeypatch):
     monkeypatch.setattr(world.node(3).engine, "disk_bytes", lambda: 10**18)
     with pytest.raises(SnapshotTooOldError):
         keep_reading(world, reader, 1.9 * TTL_S)
-    assert world.log_lines_with("may lose their old row versions: a disk is nearly full")
+    assert any("old row versions: a disk is nearly full" in line for line in world.network.trace.story)
 
 
 def test_z5_index_build_ingests_its_entries_after_the_history_has_passed(world, monkeypatch):

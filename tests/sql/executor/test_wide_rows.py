@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.breadth import only_in_gate
 from tests.support.sql.harness import Database, rows, run_async
 from txndb.cluster.options import RaftOptions
 from txndb.errors import SqlError
@@ -70,7 +71,14 @@ async def _check(database: Database, sql: str) -> None:
         tracemalloc.stop()
 
 
-@pytest.mark.parametrize("name", QUERIES)
+@pytest.mark.parametrize(
+    "name",
+    only_in_gate(
+        QUERIES.keys() - {"intersect", "union"},
+        QUERIES,
+        reason="EXCEPT spills in the same way as these set operations.",
+    ),
+)
 def test_wide_rows_are_not_all_in_memory_at_once(name: str, tmp_path: Path) -> None:
     async def run() -> None:
         database = Database()
