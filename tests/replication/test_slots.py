@@ -10,6 +10,7 @@ from tests.support.replication.consumer import CREATE_SLOT, changes, error_of
 from txndb.cluster.feed import monitor, slot_monitor
 from txndb.cluster.sqlnode import SqlNode
 from txndb.releases.versions import Since
+from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sql.replication.sorting import SortedChanges
 
 PEEK = "SELECT count(*) FROM pg_logical_slot_peek_changes('s', NULL, NULL)"
@@ -55,7 +56,7 @@ def test_unread_slot_is_reported_as_at_risk_and_later_invalidated(world):
 
 
 def test_old_slot_is_invalidated_when_a_disk_is_nearly_full(world):
-    set_free_space(world, 3, slot_monitor.LOG_ROOM_BYTES_MIN + 1)
+    set_free_space(world, 3, LOG_ROOM_BYTES_MIN + 1)
     world.wait(12)
     assert "the disk of node 3" in error_of(world, PEEK).detail
 

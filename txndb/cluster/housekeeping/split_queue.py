@@ -107,7 +107,8 @@ class SplitQueue:
         self._last_policy = policy
 
     def _slots_with_other_zones(self) -> list[Slot]:
-        old, new = self._last_policy, self._node.policy
+        old = self._last_policy
+        new = self._node.policy
         store = self._node.store
         if old.default != new.default:
             return list(store.slots.values())

@@ -145,7 +145,8 @@ class InternalTables:
     async def _history_holds(self, catalog: Catalog) -> Rows:
         """List what keeps row versions beyond the limit `versions`, oldest first."""
         node = self._node
-        holds = [(one.at, one.until, *_holder_of(one)) for one in await read_protections_in_force(node)]
+        protections = await read_protections_in_force(node)
+        holds = [(protection.at, protection.until, *_holder_of(protection)) for protection in protections]
         slots = (slot for slot in await read_slots(node.snapshot()) if not slot.invalid_reason)
         holds += [(snapshot_of(slot), 0, "replication slot", slot.name) for slot in slots]
         offset_us = node.clock.time.offset_us + UNIX_EPOCH_US
