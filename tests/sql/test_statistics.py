@@ -7,7 +7,6 @@ from txndb.sql.catalog.statistics import UNKNOWN_TABLE
 from txndb.sql.session.shared.redaction import fingerprint
 from txndb.sql.session.shared.statement_stats import Statements
 from txndb.sql.statistics import sampling
-from txndb.sql.statistics.sizes import RangeSize, measure
 
 
 class Example:
@@ -96,25 +95,6 @@ def test_uncommitted_analyze_is_visible_only_to_the_planner():
         )
         await writer.execute("COMMIT")
         assert cache.analyzed_columns(table, False, None) and cache.summary(table.id).rows == 2
-
-    run_async(work())
-
-
-def test_size_of_a_table_with_many_ranges_is_extrapolated_from_three_ranges():
-    async def work():
-        example = Example()
-        await example.run(
-            "CREATE TABLE t (a int PRIMARY KEY)", "INSERT INTO t SELECT generate_series(1, 600)"
-        )
-        table, view = await example.table(), example.db.kv.snapshot()
-        keys = [key async for batch in view.scan(*table.row_location.spans[0]) for key, _ in batch]
-        bounds = [b"", keys[50], keys[250], keys[350], keys[550], b"\xff"]
-
-        async def range_sizes(start, end):  # the first and the last range also hold other tables
-            return list(map(RangeSize, bounds, bounds[1:], (10**9, 2000, 1000, 2000, 10**9)))
-
-        size = await measure(view, range_sizes, table, table.primary)
-        assert (size.entries, size.ranges) == (600, 5)
 
     run_async(work())
 

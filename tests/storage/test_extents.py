@@ -138,6 +138,22 @@ def test_z4_extents_change_no_result_across_writes_divisions_collections_and_res
     assert len(list(engine.extents)) > 3
 
 
+@pytest.mark.parametrize("seed", first_seeds_in_gate(2, range(8)))
+def test_extents_count_their_rows_exactly_while_the_store_is_open(seed, monkeypatch):
+    monkeypatch.setattr(extents, "EXTENT_BYTES", 400)
+    rng = Random(seed)
+    engine = migrated(MemoryEngine())
+    low, high = data_span(b"a", b"f")
+    for now in range(20, 220):
+        engine.write(random_batch(rng, now))
+        measure(engine, rng.choice((100, 400, 9_000)), (low, high))
+        if now % 20 == 0:
+            list(collection(engine, now - 10))
+        newest = {key[:-8]: value for key, value in engine.iterate(low, high, reverse=True)}
+        counted = sum(extent.summary.row_count for extent in engine.extents.overlapping(low, high))
+        assert counted == sum(map(bool, newest.values()))
+
+
 def row_keys(numbers):
     return [b"k%06d" % number for number in numbers]
 
@@ -145,7 +161,8 @@ def row_keys(numbers):
 @pytest.fixture(params=[b"narrow" * 20, WIDE], ids=["narrow", "wide"])
 def loaded(request, monkeypatch):
     """A restarted store with 40 extents of 50 rows, which were loaded in key order at timestamp 10."""
-    monkeypatch.setattr(extents, "EXTENT_BYTES", 50 * len(request.param))
+    monkeypatch.setattr(extents, "EXTENT_BYTES", 50 * len(data_key(b"k000000", 10) + request.param))
+    monkeypatch.setattr(extents, "jittered", lambda limit, start: limit)
     monkeypatch.setattr(extents, "ROUNDING_TS", 5)
     engine = migrated(CountingEngine())
     engine.extents.begin_storing()

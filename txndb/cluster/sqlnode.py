@@ -261,13 +261,13 @@ class SqlNode:
     async def range_sizes(self, start: bytes, end: bytes) -> list[RangeSize]:
         """The bounds and approximate sizes of the ranges that overlap [start, end), in key order."""
         sender = self._node.sender
+        count_until = end if self._node.version_in_use >= Since.EXTENTS else b""
         sizes = []
         while start < end:
-            description = await sender.describe(start, sender.deadline_us())
-            sizes.append(
-                RangeSize(description.descriptor.start, description.descriptor.end, description.bytes)
-            )
-            start = description.descriptor.end
+            description = await sender.describe(start, sender.deadline_us(), count_until=count_until)
+            descriptor = description.descriptor
+            sizes.append(RangeSize(descriptor.start, descriptor.end, description.bytes, description.counted))
+            start = descriptor.end
             await asyncio.sleep(0)  # A local range answers without suspending, and takes milliseconds.
         return sizes
 

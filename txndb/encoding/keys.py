@@ -593,6 +593,11 @@ def data_span(start: bytes, end: bytes) -> tuple[bytes, bytes]:
     return DATA + start.replace(b"\x00", b"\x00\xff"), DATA + end.replace(b"\x00", b"\x00\xff")
 
 
+def user_key_of_bound(bound: bytes) -> bytes:
+    """Return the user key whose versions begin at a storage engine key, or lie around it."""
+    return bound[1:].partition(b"\x00\x01")[0].replace(b"\x00\xff", b"\x00")
+
+
 def decode_data_key(key: bytes) -> tuple[bytes, int]:
     """Split a versioned engine key into (user key, timestamp)."""
     return key[1:-10].replace(b"\x00\xff", b"\x00"), TIMESTAMP_MAX - int.from_bytes(key[-8:], "big")

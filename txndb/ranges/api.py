@@ -26,6 +26,7 @@ from txndb.primitives.ids import AttemptId, NodeId, RangeId, ReplicaId, Timestam
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.resources.limits import ANSWER_BYTES_MAX, FUTURE_US_MAX
 from txndb.storage.changes import Change, Resume
+from txndb.storage.extent_sizes import CountedSpan
 from txndb.storage.history import Period
 
 Span = tuple[bytes, bytes | None]
@@ -343,6 +344,8 @@ class Describe(msgspec.Struct, frozen=True, array_like=True, tag=14):
     key: bytes
     measure: bool = True
     """Whether to measure the size from the stored data, which takes milliseconds. If not, the size may be too low."""
+    count_until: bytes = b""
+    """If set, the answer counts the rows from `key` to below this key. Since cluster version 22."""
 
 
 class TransferLease(msgspec.Struct, frozen=True, array_like=True, tag=15):
@@ -768,6 +771,8 @@ class Description(msgspec.Struct, frozen=True, array_like=True, tag=12):
     bytes: int
     load: int = 0
     """Recent requests per second."""
+    counted: tuple[CountedSpan, ...] = ()
+    """Those parts of the requested span whose rows the store has counted, in key order."""
 
 
 class BoundFixed(msgspec.Struct, frozen=True, array_like=True, tag=13):

@@ -1,4 +1,4 @@
-"""Scans the extents whose sizes are unknown or too large, and gives them a useful size.
+"""Reports the sizes of extents, and scans those whose sizes are unknown or too large to give them a useful size.
 
 Each step reads and records a whole extent at once, so writes between the steps do no harm.
 """
@@ -6,17 +6,41 @@ Each step reads and records a whole extent at once, so writes between the steps 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
-from txndb.storage.extents import Extent, start_of_versions
+from txndb.encoding.keys import data_span, user_key_of_bound
+from txndb.storage.extents import Extent, ExtentMap, jittered, start_of_versions
 from txndb.storage.versioned import VersionedEngine
 
 STEP_PAIRS: Final = 4_096
 STEP_BYTES: Final = 1024 * 1024
 RESCAN_TURNOVER: Final = 4
 """An extent is scanned again when this many times its usual size has been removed, because the errors add up."""
+
+
+class CountedSpan(NamedTuple):
+    """The user keys from `start` to below `end`, with estimates of their current rows."""
+
+    start: bytes
+    end: bytes
+    row_count: int
+    live_bytes: int
+
+
+def counted_spans(extents: ExtentMap, start: bytes, end: bytes) -> list[CountedSpan]:
+    """Return the measured extents that lie wholly in a span of user keys. This reads nothing."""
+    low, high = data_span(start, end)
+    spans = []
+    for extent in extents.overlapping(low, high):
+        summary = extent.summary
+        first_key = user_key_of_bound(extent.start)
+        end_key = user_key_of_bound(extent.end)
+        if summary.is_measured and low <= extent.start and extent.end <= high and first_key < end_key:
+            live_bytes = max(0, summary.size_bytes - summary.old_bytes)
+            spans.append(CountedSpan(first_key, end_key, max(0, summary.row_count), live_bytes))
+    return spans
 
 
 def measure(engine: VersionedEngine, low: bytes, high: bytes, usual_bytes: int) -> Iterator[None]:
@@ -50,13 +74,15 @@ def _needs_scan(extent: Extent, usual_bytes: int) -> bool:
     )
 
 
-def _measure_beginning(engine: VersionedEngine, extent: Extent, bytes_max: int) -> int:
+def _measure_beginning(engine: VersionedEngine, extent: Extent, usual_bytes: int) -> int:
     """Scan the first versions of an extent, and divide it after them. Return their number."""
-    pair_count = size_bytes = old_bytes = largest_bytes = 0
+    pairs_max = jittered(STEP_PAIRS, extent.start)
+    bytes_max = jittered(usual_bytes, extent.start)
+    pair_count = row_count = size_bytes = old_bytes = largest_bytes = 0
     row = b"".join(extent.start.partition(b"\x00\x01")[:2])
     for key, value in engine.iterate(extent.start, extent.end):
         is_old = row == (row := key[:-8])
-        if pair_count >= STEP_PAIRS or size_bytes >= bytes_max:
+        if pair_count >= pairs_max or size_bytes >= bytes_max:
             cut = key if is_old else start_of_versions(key)
             remaining_bytes = max(0, extent.summary.size_bytes - size_bytes)
             extent.summary.is_measured = False
@@ -68,6 +94,8 @@ def _measure_beginning(engine: VersionedEngine, extent: Extent, bytes_max: int) 
         size_bytes += pair_bytes
         if is_old or not value:
             old_bytes += pair_bytes
+        else:
+            row_count += 1
         if pair_bytes > largest_bytes:
             largest_bytes = pair_bytes
     extent.summary = msgspec.structs.replace(
@@ -77,6 +105,7 @@ def _measure_beginning(engine: VersionedEngine, extent: Extent, bytes_max: int) 
         is_measured=True,
         largest_bytes=largest_bytes,
         removed_bytes=0,
+        row_count=row_count,
     )
     engine.extents.unsaved[extent.start] = extent
     return pair_count

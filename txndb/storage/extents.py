@@ -6,7 +6,7 @@ map is local to a store, so applying a Raft command may update it, but must neve
 Invariants, of which the first two also hold for the stored records after a crash:
 1. No version in an extent is above its `stored_ts`. The record that raises this is in the version's own batch.
 2. No GC threshold below an extent's `due_ts` makes any version that has been written to it removable.
-3. Sizes are estimates. No result depends on them.
+3. Sizes and numbers of rows are estimates. No result depends on them.
 
 Older releases would write without updating the records, so the map is stored only after `begin_storing`. Until then,
 each start begins with one extent, about which nothing is known.
@@ -17,6 +17,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from typing import Final
+from zlib import crc32
 
 import msgspec
 
@@ -57,6 +58,8 @@ class Summary(msgspec.Struct, array_like=True, gc=False):
     """The largest version that the last scan found."""
     removed_bytes: int = 0
     """How much garbage collection has removed since that scan."""
+    row_count: int = 0
+    """The number of keys whose newest version is not a tombstone."""
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -78,7 +81,7 @@ class Extent:
         self.due_since_walk_ts: int = TIMESTAMP_MAX
         """Like `due_ts`, but only for the writes since garbage collection last began to walk the extent."""
         self.save_at_bytes = 0
-        self.probe_at_bytes = EXTENT_BYTES
+        self.probe_at_bytes = jittered(EXTENT_BYTES, start)
         """From this size on, a write checks whether it can begin a new extent."""
 
 
@@ -134,22 +137,30 @@ class ExtentMap:
     def on_written(self, keys: list[bytes], sizes: list[int], old_sizes: list[int] | None) -> None:
         """Account for versions that are about to be written.
 
-        The keys are sorted. `old_sizes` has the bytes that each version turns into history, if that is known.
+        The keys are sorted. `old_sizes` has the bytes that each version turns into history, if that is known. They are
+        0 for a new row.
         """
         stamps = {key[-_STAMP_BYTES:] for key in keys}
         newest_ts = TIMESTAMP_MAX - int.from_bytes(min(stamps), "big")
         oldest_ts = TIMESTAMP_MAX - int.from_bytes(max(stamps), "big")
         is_transient = may_have_transient_version(keys)
+        batch_bytes = sum(sizes)
+        key_count = len(keys)
         first = 0
-        while first < len(keys):
+        while first < key_count:
             extent = self._extents[bisect_right(self._starts, keys[first]) - 1]
-            if extent.summary.size_bytes >= extent.probe_at_bytes:
-                extent = self._extent_for_appending(extent, keys[first])
+            if extent.summary.size_bytes + batch_bytes > extent.probe_at_bytes:
+                self._divide_if_appending(extent, keys, sizes, first)
+                extent = self.at(keys[first])
             end = bisect_left(keys, extent.end, first)
             summary = extent.summary
             summary.size_bytes += sum(sizes[first:end])
             old_bytes = sum(old_sizes[first:end]) if old_sizes else 0
             summary.old_bytes += old_bytes
+            if not old_bytes:
+                summary.row_count += end - first
+            elif old_sizes and end - first > 1:
+                summary.row_count += old_sizes[first:end].count(0)
             is_outdated = summary.size_bytes > extent.save_at_bytes
             if old_sizes is None:
                 summary.is_measured = False
@@ -171,15 +182,26 @@ class ExtentMap:
         if self.listed_bytes > self.listed_bytes_max:
             self._shorten_lists()
 
-    def _extent_for_appending(self, extent: Extent, key: bytes) -> Extent:
-        """Begin a new extent at `key` if a full one has nothing from there on, so that loads need no scans."""
-        extent.probe_at_bytes = extent.summary.size_bytes + EXTENT_BYTES // UNSAVED_SHARE
-        cut = start_of_versions(key)
-        if cut <= extent.start or next(self._versions.iterate(cut, extent.end), None) is not None:
-            return extent
-        empty = Extent(cut, extent.end, Summary())
-        self._insert_after(extent, empty)
-        return empty
+    def on_deleted(self, keys: list[bytes]) -> None:
+        """Account for the rows that these tombstones delete."""
+        for extent in map(self.at, keys):
+            extent.summary.row_count -= 1
+            self.unsaved[extent.start] = extent
+
+    def _divide_if_appending(self, extent: Extent, keys: list[bytes], sizes: list[int], first: int) -> None:
+        """Begin a new extent at the key that finds this one full, if nothing is stored from there on.
+
+        The keys from `first` on are about to be written. A load in key order therefore needs no scans.
+        """
+        size_bytes = extent.summary.size_bytes
+        for position in range(first, bisect_left(keys, extent.end, first)):
+            if size_bytes >= extent.probe_at_bytes:
+                extent.probe_at_bytes = size_bytes + EXTENT_BYTES // UNSAVED_SHARE
+                cut = start_of_versions(keys[position])
+                if cut > extent.start and next(self._versions.iterate(cut, extent.end), None) is None:
+                    self._insert_after(extent, Extent(cut, extent.end, Summary()))
+                return
+            size_bytes += sizes[position]
 
     def _shorten_lists(self) -> None:
         """Halve the longer lists of recent changes, so that a bulk load does not cause scans of other tables."""
@@ -243,6 +265,7 @@ class ExtentMap:
         summary.is_measured &= not summary.size_bytes
         summary.size_bytes //= 2
         summary.old_bytes //= 2
+        summary.row_count //= 2
         right = Extent(cut, left.end, msgspec.structs.replace(summary), left.changes.split(cut))
         right.due_since_walk_ts = left.due_since_walk_ts
         if right.changes.keys:
@@ -272,6 +295,7 @@ class ExtentMap:
             is_measured=ours.is_measured and theirs.is_measured,
             largest_bytes=max(ours.largest_bytes, theirs.largest_bytes),
             removed_bytes=ours.removed_bytes + theirs.removed_bytes,
+            row_count=ours.row_count + theirs.row_count,
         )
         left.due_since_walk_ts = min(left.due_since_walk_ts, right.due_since_walk_ts)
         left.changes.merge(right.changes)
@@ -309,6 +333,14 @@ class ExtentMap:
 
     def __iter__(self) -> Iterator[Extent]:
         return iter(self._extents)
+
+
+def jittered(limit: int, start: bytes) -> int:
+    """Raise the limit of the extent at `start` by up to a quarter.
+
+    ANALYZE reads the first rows of extents. At equal distances, they could all meet the same phase of periodic data.
+    """
+    return limit + crc32(start) % (limit // 4 + 1)
 
 
 def start_of_versions(version_key: bytes) -> bytes:

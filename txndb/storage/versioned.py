@@ -200,6 +200,7 @@ class VersionedEngine:
         tombstone_stamps: list[bytes] = []
         sizes = [len(key) + len(versions[key]) for key in keys]
         old_sizes: list[int] = []
+        deleted_rows: list[bytes] = []
         moved_bytes = 0
         previous = b""
         for key, live_key, entry in zip(keys, live_keys, entries, strict=True):
@@ -231,6 +232,7 @@ class VersionedEngine:
                 history_ops.append((PUT, key, stored))
                 if entry is not None:
                     live_ops.append((DELETE, live_key, b""))
+                    deleted_rows.append(key)
             elif len(stored) <= LIVE_VALUE_BYTES_MAX:
                 live_ops.append((PUT, live_key, stamp + stored))
             else:
@@ -244,6 +246,7 @@ class VersionedEngine:
         self.extents.on_written(keys, sizes, old_sizes if deleted_stamp else None)
         self.moved_bytes += moved_bytes
         if deleted_keys:
+            self.extents.on_deleted(deleted_rows)
             self._record_deletions(batch, deleted_keys, timestamp_of(min(tombstone_stamps)))
 
     def _record_deletions(self, batch: WriteBatch, live_keys: list[bytes], newest_ts: int) -> None:

@@ -412,10 +412,12 @@ class Sender:
             deadline_us = max(deadline_us, now_us + REQUEUE_US)
         return deadline_us, now_us
 
-    async def describe(self, key: bytes, deadline_us: int, *, measure: bool = True) -> api.Description:
+    async def describe(
+        self, key: bytes, deadline_us: int, *, measure: bool = True, count_until: bytes = b""
+    ) -> api.Description:
         """Ask the leaseholder of `key` to describe its range."""
         while True:
-            response = await self.send(key, api.Describe(key, measure=measure), deadline_us)
+            response = await self.send(key, api.Describe(key, measure, count_until), deadline_us)
             if isinstance(response, api.Description):
                 self.cache.insert(response.descriptor, response.leaseholder)
                 return response

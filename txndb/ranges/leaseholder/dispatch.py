@@ -23,6 +23,7 @@ from txndb.ranges.leaseholder.proposals import Proposal
 from txndb.ranges.leaseholder.replies import Reply
 from txndb.ranges.outputs import Handle
 from txndb.ranges.state import Effect
+from txndb.storage.extent_sizes import counted_spans
 
 
 def _on_describe(parts: Parts, request: api.Describe, handle: Handle) -> Reply:
@@ -30,7 +31,9 @@ def _on_describe(parts: Parts, request: api.Describe, handle: Handle) -> Reply:
     if not state.descriptor.contains(request.key):
         return api.Moved([state.descriptor])
     size = state.estimate_bytes() if request.measure else state.measured_bytes
-    return api.Description(state.descriptor, state.replica_id, size, parts.meter.load)
+    end = min(request.count_until, state.descriptor.end)
+    counted = counted_spans(state.engine.extents, request.key, end) if end else []
+    return api.Description(state.descriptor, state.replica_id, size, parts.meter.load, tuple(counted))
 
 
 def acknowledge(parts: Parts, proposal: Proposal, effect: Effect) -> None:

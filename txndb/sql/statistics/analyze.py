@@ -15,10 +15,11 @@ from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, recorded
 from txndb.sql.catalog.inheritance import storage_tables_of
 from txndb.sql.catalog.parameters import STORAGE_PARAMETERS
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.executor.table import Row, TableCodec
+from txndb.sql.executor.table import Row
 from txndb.sql.statistics.columns import ColumnKey, ColumnRecord, Distributions, keyed_columns
-from txndb.sql.statistics.distribution import distribution
-from txndb.sql.statistics.sampling import Sample
+from txndb.sql.statistics.distribution import Sampled, distribution
+from txndb.sql.statistics.sampling import Sample, SampledRows
+from txndb.sql.statistics.sizes import FIRST_ENTRIES, Layout, RangeSizes, first_entries, layout_of
 from txndb.txn.api import ReadView
 
 ROWS_PER_TARGET: Final = 300
@@ -40,6 +41,7 @@ class Analysis(NamedTuple):
     rows: int
     row_bytes: float
     sampled: int
+    ranges: int
     columns: bytes
 
 
@@ -52,6 +54,7 @@ def storage_parameter(desc: TableDesc | ColumnDesc, name: str) -> str | None:
 
 async def analyze(
     view: ReadView,
+    range_sizes: RangeSizes,
     catalog: Catalog,
     table: TableDesc,
     default_target: int,
@@ -59,7 +62,7 @@ async def analyze(
     earlier: Distributions,
 ) -> Analysis:
     """Analyze the named columns, or all if there are no names. The others keep their `earlier` statistics."""
-    analyzer = _Analyzer(view, table, default_target, names)
+    analyzer = _Analyzer(view, range_sizes, table, default_target, names)
     own = None
     inherited = None
     if not table.strategy:
@@ -72,7 +75,9 @@ async def analyze(
     )
     counted = own or inherited
     assert counted is not None
-    return Analysis(counted.rows, counted.row_bytes, counted.sampled, msgspec.msgpack.encode(columns))
+    return Analysis(
+        counted.rows, counted.row_bytes, counted.sampled, counted.ranges, msgspec.msgpack.encode(columns)
+    )
 
 
 def _merged(table: TableDesc, old: list[ColumnRecord], new: list[ColumnRecord]) -> list[ColumnRecord]:
@@ -85,14 +90,23 @@ class _Result(NamedTuple):
     rows: int
     row_bytes: float
     sampled: int
+    ranges: int
     records: list[ColumnRecord]
 
 
 class _Analyzer:
     """Computes the statistics of the chosen columns of one table."""
 
-    def __init__(self, view: ReadView, table: TableDesc, default_target: int, names: Collection[str]) -> None:
+    def __init__(
+        self,
+        view: ReadView,
+        range_sizes: RangeSizes,
+        table: TableDesc,
+        default_target: int,
+        names: Collection[str],
+    ) -> None:
         self._view = view
+        self._range_sizes = range_sizes
         self._table = table
         self._columns: list[tuple[ColumnKey, ColumnDesc, int]] = []
         for key, column in keyed_columns(table).items():
@@ -108,22 +122,32 @@ class _Analyzer:
         """
         wanted = ROWS_PER_TARGET * max((target for _, _, target in self._columns), default=1)
         sample = Sample(min(wanted, SAMPLE_ROWS_MAX, SAMPLE_VALUES_MAX // max(1, self._table.next_position)))
-        for storage_table in storage_tables:
-            await sample.scan(self._view, TableCodec(storage_table))
+        layouts = [(table, await self._layout(table)) for table in storage_tables]
+        await sample.draw(self._view, layouts)
         parts = await sample.decoded(self._view)
-        records = await interruptible(partial(self._records, parts, sample.rows_seen, distinct_option))
-        return _Result(sample.rows_seen, sample.row_bytes, sum(len(rows) for _, rows in parts), records)
+        records = await interruptible(partial(self._records, parts, sample.row_count, distinct_option))
+        sampled = sum(len(part.rows) for part in parts)
+        ranges = sum(layout.ranges for _, layout in layouts)
+        return _Result(sample.row_count, sample.row_bytes, sampled, ranges, records)
 
-    def _records(
-        self, parts: list[tuple[TableCodec, list[Row]]], rows: int, distinct_option: str
-    ) -> list[ColumnRecord]:
+    async def _layout(self, storage_table: TableDesc) -> Layout:
+        spans = storage_table.row_location.spans
+        if len(await first_entries(self._view, spans)) < FIRST_ENTRIES:
+            return Layout(list(spans), 1)
+        return await layout_of(self._view, self._range_sizes, spans)
+
+    def _records(self, parts: list[SampledRows], rows: int, distinct_option: str) -> list[ColumnRecord]:
         records = []
         for key, column, target in self._columns:
-            values = [value for codec, part in parts for value in self._values(column, codec.table, part)]
-            yield_point(len(values))
-            if values:
+            sampled = Sampled([], [])
+            for part in parts:
+                if values := self._values(column, part.table, part.rows):
+                    sampled.values.extend(values)
+                    sampled.windows.extend(part.windows)
+            yield_point(len(sampled.values))
+            if sampled.values:
                 record = distribution(
-                    key, column, values, rows, target, RECORDS_BYTES_MAX // len(self._columns)
+                    key, column, sampled, rows, target, RECORDS_BYTES_MAX // len(self._columns)
                 )
                 given = float(storage_parameter(column, distinct_option) or 0)
                 records.append(replace(record, distinct=given) if given else record)

@@ -18,7 +18,7 @@ from txndb.sql.catalog.statistics import TableSummary
 from txndb.sql.executor.indexes.index_values import virtual_inputs
 from txndb.sql.statistics.analyze import analyze
 from txndb.sql.statistics.cache import NO_SUMMARY, StatisticsCache
-from txndb.sql.statistics.sizes import FIRST_ENTRIES, RangeSizes, measure
+from txndb.sql.statistics.sizes import RangeSizes, measure
 from txndb.sql.statistics.store import read_columns, read_log, store_events
 from txndb.sql.statistics.summary import Analyzed, Changes, Counted, Event, TableSize, after, last_columns
 from txndb.txn.api import KV, ReadView, Txn
@@ -122,17 +122,16 @@ class StatisticsService:
         earlier = self.cache.distributions(table.id, reader)
         self.analyzing.append(table.id)
         try:
-            found = await analyze(reading.view, reading.catalog, table, default_target, names, earlier)
+            found = await analyze(
+                reading.view, self.range_sizes, reading.catalog, table, default_target, names, earlier
+            )
         finally:
             self.analyzing.remove(table.id)
-        storage_tables = storage_tables_of(reading.catalog, table) if table.strategy else [table]
-        ranges = len(storage_tables)
-        if found.rows >= FIRST_ENTRIES:  # measuring a range takes longer than analyzing a smaller table
-            spans = [span for one in storage_tables for span in one.row_location.spans]
-            ranges = sum([len(await self.range_sizes(*span)) for span in spans])
         indexes = await self._index_sizes(reading.view, table, found.rows)
         growth, changed = self._changes_since(before, table)
-        size = TableSize(table.primary.id, max(0, found.rows + growth), found.row_bytes, ranges or 1, indexes)
+        size = TableSize(
+            table.primary.id, max(0, found.rows + growth), found.row_bytes, found.ranges or 1, indexes
+        )
         changed += before.changed if names else 0
         return Analyzed(size, reading.at_us, changed, found.columns, automatic), found.sampled
 

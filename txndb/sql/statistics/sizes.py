@@ -1,8 +1,7 @@
 """Estimates the size of an index without reading all of it.
 
-A range's size on disk does not give the number of entries, because it is compressed and includes old versions, and the
-index's first and last ranges may also hold other tables. So the entries in those two ranges are counted. Of the ranges
-between them only the largest is counted, and the others are assumed to have as many entries per byte.
+The stores count the rows of their extents as they write them. So only the *gaps* are read: the extents that the index
+shares with other data, and those that have yet to be measured.
 """
 
 from __future__ import annotations
@@ -18,7 +17,8 @@ from txndb.sql.executor.table import TableCodec
 from txndb.sql.functions import resolve_aggregate
 from txndb.sql.plan.expr import Aggregate
 from txndb.sql.types.core import INT8
-from txndb.txn.api import KeyValue, ReadView
+from txndb.storage.extent_sizes import CountedSpan
+from txndb.txn.api import KeyValue, ReadView, Span
 
 FIRST_ENTRIES: Final = 256
 """The number of entries that are read to estimate the average entry size."""
@@ -28,6 +28,8 @@ class RangeSize(NamedTuple):
     start: bytes
     end: bytes
     bytes: int
+    counted: Sequence[CountedSpan] = ()
+    """Those parts of the requested span whose rows are known, in key order."""
 
 
 class IndexSize(NamedTuple):
@@ -43,17 +45,51 @@ RangeSizes = Callable[[bytes, bytes], Awaitable[Sequence[RangeSize]]]
 """Returns the ranges that overlap [start, end), in key order."""
 
 
-async def measure(
-    view: ReadView, range_sizes: RangeSizes, table: TableDesc, index: IndexDesc, entries: int | None = None
-) -> IndexSize:
-    """Return the size of an index. If `entries` is not given, the entries are counted: exactly for a span of up to 3
-    ranges, and by extrapolation for a larger one.
-    """
-    spans = table.location_of(index).spans
+class Layout(NamedTuple):
+    """The parts of an index in key order. A plain span is a gap."""
+
+    parts: list[CountedSpan | Span]
+    ranges: int
+
+    @property
+    def counted(self) -> list[CountedSpan]:
+        return [part for part in self.parts if isinstance(part, CountedSpan)]
+
+
+async def first_entries(view: ReadView, spans: Sequence[Span]) -> list[KeyValue]:
+    """Return up to `FIRST_ENTRIES` entries. An index that has fewer is not worth a request for its layout."""
     first: list[KeyValue] = []
     for start, end in spans:
         if wanted := FIRST_ENTRIES - len(first):
             first += [pair async for batch in view.scan(start, end, limit=wanted) for pair in batch]
+    return first
+
+
+async def layout_of(view: ReadView, range_sizes: RangeSizes, spans: Sequence[Span]) -> Layout:
+    """Divide the spans of an index. One in which the view has uncommitted writes is a single gap."""
+    parts: list[CountedSpan | Span] = []
+    range_count = 0
+    for start, end in spans:
+        ranges = await range_sizes(start, end)
+        range_count += len(ranges)
+        position = start
+        if view.snapshot_of(start, end) is not None:
+            for counted in (counted for size in ranges for counted in size.counted):
+                if position < counted.start:
+                    parts.append((position, counted.start))
+                parts.append(counted)
+                position = counted.end
+        if position < end:
+            parts.append((position, end))
+    return Layout(parts, max(1, range_count))
+
+
+async def measure(
+    view: ReadView, range_sizes: RangeSizes, table: TableDesc, index: IndexDesc, entries: int | None = None
+) -> IndexSize:
+    """Return the size of an index. The number of its entries is estimated, unless it is given."""
+    spans = table.location_of(index).spans
+    first = await first_entries(view, spans)
     if not first:
         return IndexSize(0, 0.0, 0.0, 1)
     key_bytes = sum(len(key) for key, _ in first) / len(first)
@@ -63,26 +99,11 @@ async def measure(
     if entries is not None:
         return IndexSize(entries, key_bytes, value_bytes, 1)
     codec = TableCodec(table)
-    entries = range_count = 0
-    for start, end in spans:
-        ranges = await range_sizes(start, end)
-        entries += await _estimate(view, codec, start, end, ranges)
-        range_count += len(ranges)
-    return IndexSize(entries, key_bytes, value_bytes, max(1, range_count))
-
-
-async def _estimate(
-    view: ReadView, codec: TableCodec, start: bytes, end: bytes, ranges: Sequence[RangeSize]
-) -> int:
-    """Estimate the number of entries in one span of an index, which overlaps these ranges."""
-    if len(ranges) <= 3:
-        return await _count(view, codec, start, end)
-    inner = ranges[1:-1]
-    largest = max(inner, key=lambda one: one.bytes)
-    scale = sum(one.bytes for one in inner) / largest.bytes if largest.bytes else len(inner)
-    entries = round(scale * await _count(view, codec, largest.start, largest.end))
-    entries += await _count(view, codec, start, inner[0].start)
-    return entries + await _count(view, codec, inner[-1].end, end)
+    layout = await layout_of(view, range_sizes, spans)
+    entries = 0
+    for part in layout.parts:
+        entries += part.row_count if isinstance(part, CountedSpan) else await _count(view, codec, *part)
+    return IndexSize(entries, key_bytes, value_bytes, layout.ranges)
 
 
 async def _count(view: ReadView, codec: TableCodec, start: bytes, end: bytes) -> int:
