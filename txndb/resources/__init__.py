@@ -1,1 +1,1 @@
-"""What bounds the use of a node: the limits, and the scheduler that divides its time among tenants."""
+"""What bounds the use of a node: the limits, the scheduler that divides its time, and the pacer of background work."""

@@ -4,6 +4,8 @@ A leader puts a checksum command into its range's log. Each replica computes a c
 little at a time, and the leader collects the checksums. Where a quorum agrees, a replica with another checksum is made
 uninitialized: it serves nothing until a snapshot has filled it. Where none agrees, nothing is touched and the
 difference is logged.
+
+All checksums that a node computes, as leader and as follower, share one pacer.
 """
 
 from __future__ import annotations
@@ -25,11 +27,16 @@ from txndb.ranges.command import ChecksumCommand
 from txndb.ranges.descriptor import node_of
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import Effect
+from txndb.resources.pacer import Pacer
 
 STEP_BYTES: Final = 256 * 1024
-STEP_PAUSE_S: Final = 0.01
+RUNNING_MAX: Final = 8
+"""A follower that is computing this many checksums sits out further checks. Each keeps a view of the engine open."""
 COLLECT_S: Final = 5.0
-"""Followers get this long, plus twice the leader's own time, to compute their checksums."""
+"""Followers get this long, plus a multiple of the leader's own time, to compute their checksums."""
+SILENT_FACTOR: Final = 2
+ANSWERING_FACTOR: Final = RUNNING_MAX + 2
+"""That multiple while some follower answers without a checksum. It may be dividing its time among several ranges."""
 ASK_EVERY_S: Final = 0.2
 SUBJECT: Final = "checksum"
 RANDOM_POSITIONS: Final = 2**32
@@ -64,6 +71,8 @@ class ConsistencyChecker:
         self._node = node
         self._checksums: dict[RangeId, tuple[int, asyncio.Task[bytes]]] = {}
         """For each range, the log index of its latest checksum command, and the task that computes that checksum."""
+        self._running: set[asyncio.Task[bytes]] = set()
+        self._pacer = Pacer(node.env.time)
         self._began_us = node.env.time.monotonic_us()
         self._next_key: bytes | None = None
         self.checking: set[RangeId] = set()
@@ -96,8 +105,14 @@ class ConsistencyChecker:
     def on_command(self, replica: Replica, effect: Effect) -> None:
         """Start computing the checksum after a checksum command has applied."""
         if replica.range_id in self._checksums:
-            self._checksums[replica.range_id][1].cancel()
-        task = self._node.spawn(_compute_checksum(effect.pairs or ()), f"checksum r{replica.range_id}")
+            _, earlier = self._checksums.pop(replica.range_id)
+            earlier.cancel()
+            self._running.discard(earlier)
+        if replica.leaseholder is None and len(self._running) >= RUNNING_MAX:
+            return
+        task = self._node.spawn(self._compute(effect.pairs or ()), f"checksum r{replica.range_id}")
+        self._running.add(task)
+        task.add_done_callback(self._running.discard)
         self._checksums[replica.range_id] = (effect.index, task)
         if replica.leaseholder is not None:
             self.checking.add(replica.range_id)
@@ -105,27 +120,49 @@ class ConsistencyChecker:
                 self._compare(replica.range_id, effect.index, replica.raft.config, task), "consistency"
             )
 
+    async def _compute(self, pairs: Iterable[tuple[bytes, bytes]]) -> bytes:
+        prefix_checksums = running_checksums(pairs)
+        checksum = b""
+        while True:
+            await self._pacer.pause()
+            with self._pacer.step():
+                next_checksum = next(prefix_checksums, None)
+            if next_checksum is None:
+                return checksum
+            checksum = next_checksum
+
     async def _compare(
         self, range_id: RangeId, index: int, config: Config, own_checksum: asyncio.Task[bytes]
     ) -> None:
         loop = asyncio.get_running_loop()
-        checksums = dict[ReplicaId, bytes]()
         began_s = loop.time()
         try:
             await asyncio.wait([own_checksum])
-            until_s = loop.time() + COLLECT_S + 2 * (loop.time() - began_s)
-            while loop.time() < until_s and len(checksums) < len(config.electorate):
-                await asyncio.sleep(ASK_EVERY_S)
-                for voter in config.electorate:
-                    if voter not in checksums and (
-                        checksum := await self._ask(ChecksumRequest(range_id, voter, index))
-                    ):
-                        checksums[voter] = checksum
+            checksums = await self._collect(range_id, index, config, loop.time() - began_s)
             self.checked_count += len(checksums) > 1
             if len(set(checksums.values())) > 1:
                 await self._handle_mismatch(range_id, index, config, checksums)
         finally:
             self.checking.discard(range_id)
+
+    async def _collect(
+        self, range_id: RangeId, index: int, config: Config, own_time_s: float
+    ) -> dict[ReplicaId, bytes]:
+        """Return the checksums of the voters that finish in time."""
+        loop = asyncio.get_running_loop()
+        checksums: dict[ReplicaId, bytes] = {}
+        grace_ends_s = loop.time() + COLLECT_S
+        factor = SILENT_FACTOR
+        while loop.time() < grace_ends_s + factor * own_time_s and len(checksums) < len(config.electorate):
+            await asyncio.sleep(ASK_EVERY_S)
+            factor = SILENT_FACTOR
+            for voter in [voter for voter in config.electorate if voter not in checksums]:
+                checksum = await self._ask(ChecksumRequest(range_id, voter, index))
+                if checksum:
+                    checksums[voter] = checksum
+                elif checksum is not None:
+                    factor = ANSWERING_FACTOR
+        return checksums
 
     async def _handle_mismatch(
         self, range_id: RangeId, index: int, config: Config, checksums: dict[ReplicaId, bytes]
@@ -172,11 +209,3 @@ class ConsistencyChecker:
             )
             await self._node.store.writer.sync()
         return task.result()
-
-
-async def _compute_checksum(pairs: Iterable[tuple[bytes, bytes]]) -> bytes:
-    checksum = b""
-    for prefix_checksum in running_checksums(pairs):
-        checksum = prefix_checksum
-        await asyncio.sleep(STEP_PAUSE_S)
-    return checksum
