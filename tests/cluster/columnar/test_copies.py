@@ -155,6 +155,57 @@ def test_least_recently_used_columnar_copy_is_evicted():
     assert len(world.execute(reader, ROWS)) == 100
 
 
+@pytest.fixture
+def slow_builds(low_columnar_thresholds, monkeypatch):
+    """Return a world whose table takes 20 steps of half a second to copy, and the list of those steps."""
+    monkeypatch.setattr(copy, "STEP_VERSIONS", 20)
+    monkeypatch.setattr(copy, "INSERT_BYTES", 1)
+    monkeypatch.setattr(copies, "BUILD_CREDIT_US", 1_000_000)
+    steps, build_more = [], copy.Copy.build_more
+
+    async def build_slowly(self):
+        steps.append(self)
+        await asyncio.sleep(0.5)
+        await build_more(self)
+
+    monkeypatch.setattr(copy.Copy, "build_more", build_slowly)
+    world = with_table(rows=390, started=1)
+    world.at(1, "ANALYZE t")
+    return world, steps
+
+
+@pytest.mark.parametrize(
+    "demand",
+    [("SET txndb.columnar = on", TOTAL), ("ALTER TABLE t SET (columnar = on)",)],
+    ids=["query", "table"],
+)
+def test_automatic_build_keeps_to_its_share_until_a_user_asks_for_the_copy(slow_builds, demand):
+    world, steps = slow_builds
+    world.at(1, TOTAL, TOTAL)
+    world.wait(12)
+    assert 6 <= len(steps) <= 9
+    began_us = world.loop.now_us
+    world.at(1, *demand)
+    while states(world) != [(1, "t", "ready")]:
+        world.wait(0.5)
+    assert world.loop.now_us - began_us < 10_000_000
+
+
+def test_copy_that_is_too_large_is_rebuilt_seldom_unless_a_query_waits(slow_builds, monkeypatch):
+    monkeypatch.setattr(copies, "REFUSED_US", 1_000_000)
+    world, steps = slow_builds
+    node = world.node(1)
+    node.limits = replace(node.limits, columnar_bytes=4000)
+    world.at(1, "ALTER TABLE t SET (columnar = on)", "TABLE t")
+    world.wait(30)
+    assert len(set(steps)) == 1
+    assert "outgrown" in outcome(world, forced(world), TOTAL)
+    assert len(set(steps)) == 2
+    for _ in range(len(steps)):
+        world.wait(6)
+    assert len(set(steps)) == 3
+
+
 def test_columnar_copies_are_disabled_when_disk_space_is_low(monkeypatch):
     world = with_table(started=1)
     reader = forced(world)

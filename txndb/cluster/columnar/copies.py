@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from enum import StrEnum
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -16,6 +17,7 @@ from txndb.cluster.role import NodeRole
 from txndb.errors import ColumnarError
 from txndb.primitives.ids import Timestamp, make_timestamp
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
+from txndb.resources.pacer import Pacer
 from txndb.sql.catalog.columnar import CopiedTable, columnar_option, copied_table
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
@@ -26,6 +28,15 @@ UNUSED_US: Final = 3600 * 1_000_000
 """A copy that no query has asked for in this time is dropped, and earlier requests are forgotten."""
 REFUSED_US: Final = 600 * 1_000_000
 """A copy that was dropped for lack of room, or for an error, is not built again for this long."""
+REST_FACTOR: Final = 20
+REST_US_MAX: Final = 24 * 3600 * 1_000_000
+"""A copy that was too large or too slow will probably be so again. Unless a query waits for it, it is not rebuilt for
+`REST_FACTOR` times as long as its build has worked, up to this limit.
+"""
+BUILD_SHARE: Final = 0.25
+"""The share of the node's time for builds that nobody has asked for. Queries cost more until they are done."""
+BUILD_CREDIT_US: Final = 15_000_000
+"""After a rest, such builds may work this long without a pause, so that a table of moderate size gets none."""
 HISTORY_US: Final = 10_000_000
 """How long a copy retains old versions, so that it can serve follower reads."""
 BEHIND_BYTES_MAX: Final = 4 * PENDING_BYTES
@@ -63,6 +74,11 @@ class Interest(msgspec.Struct):
     asked_us: int
     requests: int = 0
     refused_until_us: int = 0
+    rests_until_us: int = 0
+    """Until then, only a query that waits starts a build."""
+    build_us: int = 0
+    """How long the latest build has worked, without its pauses."""
+    waiting_queries: int = 0
     reason: str = ""
     """Why its copy was dropped."""
     copy: Copy | None = None
@@ -82,16 +98,20 @@ class NodeCopies:
         """Returns the snapshots of the running queries that may yet send this node a task (rule U5)."""
         self._interests: dict[str, Interest] = {}
         self._build_lock = asyncio.Lock()
+        self._pacer = Pacer(node.env.time, BUILD_SHARE, BUILD_CREDIT_US)
         self._catalog: Catalog | None = None
-        self._pinned: list[CopiedTable] = []
-        """The tables with columnar = on."""
+        self._pinned: dict[str, CopiedTable] = {}
+        """The tables with columnar = on, by name."""
         self._build_count = 0
         self.is_stopping = False
 
     # --- requests of queries
 
-    def request(self, table: CopiedTable, *, at_once: bool) -> None:
-        """Count a request for a table's copy. The build starts after `REQUESTS_BEFORE_BUILD` requests, or `at_once`."""
+    def request(self, table: CopiedTable, *, waits: bool) -> None:
+        """Count a request for a table's copy.
+
+        The build starts after `REQUESTS_BEFORE_BUILD` requests, or at once if the query `waits` or the table is pinned.
+        """
         now_us = self._node.env.time.monotonic_us()
         interest = self._interests.setdefault(table.name, Interest(table, now_us))
         interest.asked_us = now_us
@@ -100,14 +120,19 @@ class NodeCopies:
             self._drop(interest)
         if interest.copy is None and now_us >= interest.refused_until_us:
             interest.table = table
-            if at_once or interest.requests >= REQUESTS_BEFORE_BUILD:
+            is_wanted = table.name in self._pinned or interest.requests >= REQUESTS_BEFORE_BUILD
+            if waits or (is_wanted and now_us >= interest.rests_until_us):
                 self._begin(interest)
 
     async def built(self, table: CopiedTable, *, waits: bool) -> Copy:
         """Return a table's copy, or raise `ColumnarError` with the reason why there is none."""
         interest = self._interests.get(table.name)
         if waits and interest and interest.copy and not interest.copy.is_built and interest.task:
-            await asyncio.wait([interest.task])
+            interest.waiting_queries += 1
+            try:
+                await asyncio.wait([interest.task])
+            finally:
+                interest.waiting_queries -= 1
         if interest is None or interest.copy is None or not _has_all_columns(interest.copy, table):
             raise ColumnarError((interest and interest.reason) or "a table has no columnar copy yet")
         if not interest.copy.is_built:
@@ -134,14 +159,25 @@ class NodeCopies:
             interest.table, name, self._node.engine, self.workers, self._oldest_retained_ts()
         )
         interest.reason = ""
-        interest.task = self._spawn(copy, self._build)
+        interest.build_us = interest.rests_until_us = 0
+        interest.task = self._spawn(copy, partial(self._build, interest))
         self._watch_writes()
 
-    async def _build(self, copy: Copy) -> None:
+    async def _build(self, interest: Interest, copy: Copy) -> None:
+        def is_asked_for() -> bool:
+            return interest.waiting_queries > 0 or interest.table.name in self._pinned
+
+        time = self._node.env.time
         await copy.create()
         while not copy.is_built:
+            await self._pacer.pause(lambda: is_asked_for() or copy.should_fold or copy.is_dropped)
             async with self._build_lock:
+                began_us = time.monotonic_us()  # Unlike the thread's time, this includes that of DuckDB.
                 await self._services.scheduler.in_background(copy.build_more)
+                cost_us = time.monotonic_us() - began_us
+            interest.build_us += cost_us
+            if not is_asked_for():
+                self._pacer.charge(cost_us)
             if copy.should_fold:
                 await copy.fold()
             self._check_room(copy)
@@ -204,7 +240,13 @@ class NodeCopies:
             else [candidate for candidate in by_last_use if candidate.copy is grown]
         ):
             if sum(copy.size_bytes for copy in self._copies()) > limit:
-                self._drop(interest, "the columnar copies have outgrown the limit columnar_bytes")
+                self._give_up(interest, "the columnar copies have outgrown the limit columnar_bytes")
+
+    def _give_up(self, interest: Interest, reason: str) -> None:
+        """Drop a copy for a reason that is likely to last, and postpone the next build according to its cost."""
+        rest_us = min(REST_FACTOR * interest.build_us, REST_US_MAX)
+        interest.rests_until_us = self._node.env.time.monotonic_us() + rest_us
+        self._drop(interest, reason)
 
     def _drop(self, interest: Interest, reason: str = "") -> None:
         """Drop a table's copy. If a `reason` is given, log it and do not rebuild the copy for `REFUSED_US`."""
@@ -240,17 +282,17 @@ class NodeCopies:
         """Build, maintain and drop copies as needed. Called about once a second."""
         now_us = self._node.env.time.monotonic_us()
         self._follow_catalog()
-        for table in self._pinned:
+        for table in self._pinned.values():
             known = self._interests.get(table.name)  # a query may have brought a newer definition
-            self.request(known.table if known and known.copy else table, at_once=True)
+            self.request(known.table if known and known.copy else table, waits=False)
         for name, interest in list(self._interests.items()):
             copy = interest.copy
-            if now_us - interest.asked_us > UNUSED_US:
+            if now_us - interest.asked_us > UNUSED_US and now_us >= interest.rests_until_us:
                 self._drop(self._interests.pop(name))
             elif copy is not None and self._node.store.capacity.free_bytes < ROOM_BYTES_MIN:
                 self.on_failure(_NO_ROOM)
             elif copy is not None and copy.pending_bytes > BEHIND_BYTES_MAX:
-                self._drop(interest, "the table changes faster than its columnar copy can follow")
+                self._give_up(interest, "the table changes faster than its columnar copy can follow")
             elif (
                 copy and (copy.should_fold or copy.should_compact) and interest.task and interest.task.done()
             ):
@@ -268,11 +310,12 @@ class NodeCopies:
         catalog.name_types()
         tables = (table for database in catalog.databases() for table in catalog.tables(database.id))
         statistics = self._services.statistics.cache
-        self._pinned = [
+        pinned = (
             copied_table(descriptor, statistics.of(descriptor).rows)
             for descriptor in tables
             if columnar_option(descriptor) == "on"
-        ]
+        )
+        self._pinned = {table.name: table for table in pinned}
         for name, interest in list(self._interests.items()):
             table = catalog.by_id(interest.table.table_id)
             if (

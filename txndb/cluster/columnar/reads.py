@@ -117,7 +117,7 @@ class LocalReads:
     async def prepare(self, demand: Demand, spans: Spans | None = None) -> CurrentCopies:
         """Bring the copies up to the query's snapshot, by default in all their spans. Raises `ColumnarError`."""
         for table in demand.tables if demand.counts or demand.waits else ():
-            self._copies.request(table, at_once=demand.waits)
+            self._copies.request(table, waits=demand.waits)
         tables = [table for table in demand.tables if spans is None or table.name in spans]
         copies = [await self._copies.built(table, waits=demand.waits) for table in tables]
         current = CurrentCopies(demand.at, spans, [(copy, copy.clears) for copy in copies])
