@@ -38,6 +38,7 @@ from txndb.ranges.replica import Replica
 from txndb.ranges.state import DecisionRecord, PreparedAttempt
 from txndb.releases.versions import Since
 from txndb.resources.limits import LEASES_HANDOVER_US
+from txndb.resources.pacer import Pacer
 from txndb.txn import recovery
 
 TICK_S = 0.05
@@ -69,6 +70,7 @@ class BackgroundTasks:
         self.extent_keeper = ExtentKeeper(node)
         self._hold = HistoryHold(node, placement.store_pool)
         self._leader_checks = leader_checks.LeaderChecks(node, node.calls)
+        self._migration_pacer = Pacer(node.env.time)
         self._collected_us = 0
         self._sheds_leases = False
         """Whether more leases may have to be transferred before the next round."""
@@ -123,7 +125,7 @@ class BackgroundTasks:
         self._flush_count = store.flush_loop.flush_count
         if not store.compactor.running_count and (store.engine.needs_flush() or store.engine.needs_sync()):
             self._compact()  # before the engine would sync all of it by itself, on the event loop
-        if not store.engine.is_migrated:
+        if not store.engine.is_migrated and self._migration_pacer.allows_step:
             self._migrate_engine()
         if self._sheds_leases:
             self._shed_leases_if_unable()
@@ -136,7 +138,8 @@ class BackgroundTasks:
         capacity = node.store.capacity
         if node.identity.version >= Since.LIVE_ROWS and capacity.has_room and not capacity.is_stalled:
             try:
-                node.engine.migrate(node.options.migration_step_keys)
+                with self._migration_pacer.step():
+                    node.engine.migrate(node.options.migration_step_keys)
             except (OSError, TxndbError) as error:
                 node.env.fatal(error)
 

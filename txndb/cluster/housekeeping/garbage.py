@@ -14,11 +14,14 @@ Invariants:
    its retirement. From then on, reads that could see its data are refused.
 6. A range's GC threshold rises at most `ROUNDS_PER_TTL` times in the TTL of versions, and only then are they looked at.
 7. Only the extents in which a version can have expired are walked, and in them only the keys with a history (rule Z4).
+8. Ranges that were never walked, as in the store of an older release, prolong a round by little more than
+   `FIRST_WALKS_US`. Otherwise the garbage of busy ranges would pile up for hours.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from itertools import accumulate
 from typing import Final
 
@@ -60,6 +63,8 @@ RANGES_PER_STEP: Final = 100
 """A round also pauses after it has looked at this many ranges."""
 EMPTY_BATCHES_MAX: Final = 100
 """In how many ranges a round raises the GC threshold although nothing can be removed yet. Each of them must wake."""
+FIRST_WALKS_US: Final = 30_000_000
+"""For this long, a round goes on to further ranges that must be read in full. The others wait for a later round."""
 ROWS_MAX: Final = 1_000
 """The most removals in one batch."""
 NAMED_BYTES_MAX: Final = 64 * 1024
@@ -125,17 +130,47 @@ class GarbageCollector:
             self._protected_timestamps = await self._read_protected_timestamps()
             await self._delete_expired_protections()
             retired = await self._read_retired()
+            unwalked: dict[Replica, int] = {}
             for count, replica in enumerate(leaders, 1):
                 if not count % RANGES_PER_STEP:
                     await asyncio.sleep(PAUSE_S)
                 for span in retired:
                     await self._clear(replica, span)
-                for collect in (self._collect_versions, self._collect_outcomes):
-                    # A clock that is ahead would remove versions that every snapshot needs (T1).
-                    if replica.leaseholder is not None and self._node.clock.within_bound():
-                        await collect(replica, replica.leaseholder)
+                history_bytes = self._history_bytes_if_unwalked(replica)
+                if history_bytes is None:
+                    await self._maybe_collect(replica, self._collect_versions)
+                else:
+                    unwalked[replica] = history_bytes
+                await self._maybe_collect(replica, self._collect_outcomes)
+            await self._walk_first_time(unwalked)
         finally:
             self._running = False
+
+    async def _maybe_collect(
+        self, replica: Replica, collect: Callable[[Replica, Leaseholder], Awaitable[None]]
+    ) -> None:
+        # A clock that is ahead would remove versions that every snapshot needs (T1).
+        if replica.leaseholder is not None and self._node.clock.within_bound():
+            await collect(replica, replica.leaseholder)
+
+    def _history_bytes_if_unwalked(self, replica: Replica) -> int | None:
+        """Return how much history a range is known to have, or None unless some of its extents were never walked."""
+        if replica.state is None:
+            return None
+        extents = self._node.engine.extents
+        span = replica.state.spans()[-1]
+        if all(extent.summary.due_ts for extent in extents.overlapping(*span)):
+            return None
+        return sum(extent.summary.old_bytes for extent in extents.within(*span))
+
+    async def _walk_first_time(self, history_bytes: dict[Replica, int]) -> None:
+        """Collect the versions of some ranges that were never walked. Those with the most history come first."""
+        time = self._node.env.time
+        until_us = time.monotonic_us() + FIRST_WALKS_US
+        for replica in sorted(history_bytes, key=history_bytes.__getitem__, reverse=True):
+            if time.monotonic_us() >= until_us:
+                return
+            await self._maybe_collect(replica, self._collect_versions)
 
     async def _read_protected_timestamps(self) -> list[ProtectedTimestamp] | None:
         """Read the protected timestamps, or return None if they cannot be read now."""

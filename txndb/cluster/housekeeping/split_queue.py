@@ -8,6 +8,10 @@ A range's size is the sum of its extents (`txndb.storage.extents`), and it split
 extents whose sizes are unknown or too large are scanned, in small steps and one after the other. Followers do that too,
 so that a new leaseholder need not.
 
+Those scans follow the writes, and are *urgent*, because splits must keep up. A range about which the extents know
+nothing, as in the store of an older release, must be read in full. That has a task and a smaller share of its own, so
+that it delays no split. It becomes urgent too when the range grows.
+
 Every range is due for measurement when its replica is loaded. That is how the queue finds a range of an earlier release
 that holds both system data and tables.
 """
@@ -31,10 +35,14 @@ from txndb.ranges.replica import Replica
 from txndb.ranges.state import RangeState
 from txndb.releases.versions import Since
 from txndb.resources.limits import RANGE_BYTES_SPLIT
+from txndb.resources.pacer import Pacer
 from txndb.storage import extent_sizes, extents
 from txndb.storage.extents import Extent, Summary
 
-STEP_PAUSE_S: Final = 0.01
+URGENT_SHARE: Final = 0.5
+"""The share of the node's time for urgent scans. Writing rows costs several times as much as scanning them."""
+URGENT_GROWTH_DIVISOR: Final = 8
+"""A range of unknown size is urgent once it has grown by its maximum size divided by this."""
 WAITING_BYTES_MAX: Final = 2 * RANGE_BYTES_SPLIT
 """A split waits for long-running transactions only until the range has grown this far beyond being due for
 measurement.
@@ -51,32 +59,59 @@ class SplitQueue:
     def __init__(self, node: NodeRole) -> None:
         self._node = node
         self._last_policy = node.policy
-        self._measuring = False
+        self._running_urgencies: set[bool] = set()
+        """Contains True while the task for urgent ranges runs, and False while that for the others does."""
+        self._measuring: set[RangeId] = set()
+        self._urgent_pacer = Pacer(node.env.time, URGENT_SHARE)
+        self._unhurried_pacer = Pacer(node.env.time)
         self._separating = asyncio.Lock()
         self._voter_adder = VoterAdder(node)
 
     def turn(self) -> None:
         """Start measuring the ranges that have grown. In an old cluster, also add a missing replica."""
-        if not self._measuring and self._due():
-            self._measuring = True
-            self._node.spawn(self._measure_all(), "sizes")
+        for is_urgent in (True, False):
+            if is_urgent not in self._running_urgencies and self._due(is_urgent=is_urgent):
+                self._running_urgencies.add(is_urgent)
+                self._node.spawn(self._measure_all(is_urgent=is_urgent), "sizes")
         self._voter_adder.add_next_voter()
 
-    async def _measure_all(self) -> None:
+    async def _measure_all(self, *, is_urgent: bool) -> None:
         try:
-            while due := self._due():
-                for replica in due:
-                    if self._is_due(replica) and replica.state is not None:
-                        await self.check_size(replica, replica.state)
+            while due := self._due(is_urgent=is_urgent):
+                for slot in due:
+                    if self._is_due(slot, is_urgent=is_urgent):
+                        await self._check_alone(slot.replica)
+                        await (self._urgent_pacer if is_urgent else self._unhurried_pacer).pause()
         finally:
-            self._measuring = False
+            self._running_urgencies.remove(is_urgent)
 
-    def _due(self) -> list[Replica]:
-        return [replica for replica in self._node.store.active.replicas() if self._is_due(replica)]
+    async def _check_alone(self, replica: Replica) -> None:
+        """Check a range's size, and keep the other task from splitting it meanwhile."""
+        assert replica.state is not None
+        self._measuring.add(replica.range_id)
+        try:
+            await self.check_size(replica, replica.state)
+        finally:
+            self._measuring.remove(replica.range_id)
 
-    def _is_due(self, replica: Replica) -> bool:
-        has_grown = replica.state is not None and replica.state.unmeasured_bytes >= 0
-        return has_grown and (not replica.is_serving or self._may_split(replica))
+    def _due(self, *, is_urgent: bool) -> list[Slot]:
+        return [slot for slot in self._node.store.active.slots() if self._is_due(slot, is_urgent=is_urgent)]
+
+    def _is_due(self, slot: Slot, *, is_urgent: bool) -> bool:
+        replica = slot.replica
+        state = replica.state
+        if slot.gone or state is None or state.unmeasured_bytes < 0 or replica.range_id in self._measuring:
+            return False
+        return self._is_urgent(state) == is_urgent and (not replica.is_serving or self._may_split(replica))
+
+    def _is_urgent(self, state: RangeState) -> bool:
+        parts = self._node.engine.extents.overlapping(*state.spans()[-1])
+        return any(part.summary.is_measured for part in parts) or self._cannot_wait(state)
+
+    def _cannot_wait(self, state: RangeState) -> bool:
+        """Return whether a range may need a split soon, whatever its size is."""
+        has_grown = state.unmeasured_bytes >= self._bytes_max(state) // URGENT_GROWTH_DIVISOR
+        return has_grown or _mixes_system_data_and_tables(state)
 
     def _may_split(self, replica: Replica) -> bool:
         """Return whether a range that has grown may be split now. Another node may lead the right half, which restarts
@@ -129,12 +164,9 @@ class SplitQueue:
             return
         bytes_max = self._bytes_max(state)
         extent_bytes = min(extents.EXTENT_BYTES, bytes_max // EXTENTS_MIN + 1)
-        span = state.spans()[-1]
-        for _ in extent_sizes.measure(self._node.engine, *span, extent_bytes):
-            await asyncio.sleep(STEP_PAUSE_S)
-            if span != state.spans()[-1]:
-                return
-        parts = self._node.engine.extents.within(*span)
+        if not await self._scan(state, extent_bytes):
+            return
+        parts = self._node.engine.extents.within(*state.spans()[-1])
         discount = compat.limit_split_discount(self._node.version_in_use, OLD_VERSION_DISCOUNT)
         weights = [_weight(part.summary, discount) for part in parts]
         size = sum(part.summary.size_bytes for part in parts)
@@ -146,6 +178,22 @@ class SplitQueue:
         state.measured_bytes = size
         state.size_bytes = size
         state.unmeasured_bytes = -extent_bytes
+
+    async def _scan(self, state: RangeState, extent_bytes: int) -> bool:
+        """Measure the extents of a range. Return False if its bounds have changed meanwhile."""
+        span = state.spans()[-1]
+        steps = extent_sizes.measure(self._node.engine, *span, extent_bytes)
+        pacer = self._urgent_pacer if self._is_urgent(state) else self._unhurried_pacer
+        while span == state.spans()[-1]:
+            if self._cannot_wait(state):
+                pacer = self._urgent_pacer
+            with pacer.step():
+                try:
+                    next(steps)
+                except StopIteration:
+                    return True
+            await pacer.pause()
+        return False
 
     def _split_key(self, state: RangeState, parts: list[Extent], weights: list[int]) -> bytes | None:
         """Return the first user key of the extent that begins nearest to the middle of a range, if there is one.

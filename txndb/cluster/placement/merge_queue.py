@@ -99,6 +99,8 @@ class MergeQueue:
             return False
         if count and now_us - tried_us < max(after_us, PAUSE_US_MIN) << min(count - 1, DOUBLINGS_MAX):
             return False
+        if state.unmeasured_bytes >= 0:
+            return False  # A range that has never been measured would count as empty.
         start = state.descriptor.start
         return (
             state.measured_bytes < policy.zone_at(start).range_max_bytes // 2
