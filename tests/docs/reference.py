@@ -353,7 +353,8 @@ def system_tables():
         These tables describe the cluster, and superusers can read them. Other roles can read their own part of
         [`contention`](isolation.md#recent-waits-and-aborts) and
         [`dropped_objects`](statements.md#restore-from-the-history), and all of
-        [`buckets`](../guides/scaling.md#routing). See
+        [`buckets`](../guides/scaling.md#routing) and `object_versions`, whose `version` rises whenever the definition
+        of the database or of a table, view, type or schema changes. See
         [Inspecting ranges](../guides/placement.md#inspecting-ranges) for examples.""",
         table(("Table", "Columns"), own),
         *parts,

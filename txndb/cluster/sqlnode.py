@@ -70,6 +70,7 @@ from txndb.sql.subscriptions.conninfo import Conninfo
 from txndb.sql.subscriptions.status import subscription_tables
 from txndb.sql.system import system_schemas
 from txndb.sql.system.dropped import dropped_objects_table
+from txndb.sql.system.object_versions import object_versions_table
 from txndb.sql.types.postgres_versions import COMPATIBILITY, POSTGRES_15, POSTGRES_VERSIONS
 from txndb.txn.api import Lock, ProgramCompiler, ReadView, Txn
 from txndb.txn.run import run
@@ -132,6 +133,7 @@ class SqlNode:
             *job_tables(node, time.wall_us),
             *subscription_tables(node, virtual),
             dropped_objects_table(node),
+            object_versions_table(node),
         ):
             self.services.virtual.register(table)
         self.services.virtual.register(BucketLeases(node, placement.store_pool).table())

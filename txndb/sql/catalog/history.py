@@ -45,6 +45,12 @@ async def descriptor_versions(view: Snapshot, since: Timestamp) -> AsyncIterator
             until, successor = Timestamp(written_at), descriptor
 
 
+async def commit_timestamps(view: Snapshot) -> AsyncIterator[list[tuple[int, int]]]:
+    """Yield pages of the objects' ids, each with the timestamp at which its current descriptor was written."""
+    async for page in view.history(*_DESCRIPTORS, Period(view.fix(), whole=True)):
+        yield [(id_in_key(key), written_at) for key, written_at, value in _decode_page(page) if value]
+
+
 async def ids_in_history(view: Snapshot, ids: range, since: Timestamp) -> tuple[Container[int], Timestamp]:
     """Return those of the ids that had a descriptor at any readable time from `since` on, and the first such time.
 
