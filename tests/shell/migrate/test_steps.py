@@ -44,6 +44,14 @@ To set it, repeat this command with --compatibility postgres18.
 Copied 3 tables.
 The target has caught up.
 """,
+    """Read … rows.
+The checksums of 3 tables are equal.
+""",
+    """These tables are compared in full:
+  - public.visits, because it was written, and has no usable key
+Read 4 rows. The others are unchanged since --compare.
+The checksums of 3 tables are equal.
+""",
     """The target has caught up.
 The checksums of 3 tables with … rows are equal.
 Copied 2 sequences.
@@ -51,7 +59,7 @@ The source now follows the target. Swap the two URLs to watch, use or abandon th
 The cutover is complete. Start the application on the target.
 """,
 )
-"""What the guide's check, copy and cutover print."""
+"""What the guide's check, copy, comparison and two cutovers print."""
 
 pytestmark = pytest.mark.process
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Final
+from typing import Final, NamedTuple
 
 from txndb.client.results import Row
 from txndb.shell.migrate.database import Database
@@ -32,11 +32,45 @@ def _checksum(columns: Sequence[str]) -> str:
     return f"sum(('x' || left({_digest(columns)}, 16))::bit(64)::bigint)"
 
 
+class Selection(NamedTuple):
+    """The rows of a table to compare. Checksums are sums, so those of its parts can be added and subtracted."""
+
+    is_whole: bool = True
+    """Whether it has all rows but those of `conditions`, instead of only those."""
+    conditions: Callable[[], Iterable[str]] = tuple
+    """Returns SQL conditions, no two of which hold for the same row."""
+
+    def terms(self) -> Iterator[tuple[int, str]]:
+        """Yield conditions, each with the sign with which its rows count."""
+        if self.is_whole:
+            yield 1, "true"
+        for condition in self.conditions():
+            yield -1 if self.is_whole else 1, condition
+
+
+_Totals = dict[str, list[int]]
+"""The number of rows of each group, followed by their checksums."""
+
+
+def _add(totals: _Totals, sign: int, rows: Iterable[Row]) -> None:
+    for group, *values in rows:
+        before = totals.pop(group, [0] * len(values))
+        after = [total + sign * int(value or 0) for total, value in zip(before, values, strict=True)]
+        if any(after):
+            totals[group] = after
+
+
 class RowComparison:
     """The comparison of one table. All names are quoted."""
 
     def __init__(
-        self, source: Database, target: Database, table: str, columns: Sequence[str], key: Sequence[str]
+        self,
+        source: Database,
+        target: Database,
+        table: str,
+        columns: Sequence[str],
+        key: Sequence[str],
+        selection: Selection,
     ) -> None:
         """`key` has those of the `columns` that identify a row, or is empty."""
         self._source = source
@@ -44,14 +78,16 @@ class RowComparison:
         self._table = table
         self._columns = columns
         self._key = key
+        self._selection = selection
         self.row_count = 0
 
     def differences(self, excused: Sequence[str], *, with_examples: bool) -> Iterator[Difference]:
         """Compare the table. Each of the `excused` columns is compared apart, so that it hides no other difference."""
         checksums = [_checksum(self._columns), *(_checksum([*self._key, column]) for column in excused)]
-        [(self.row_count, *old)], [(target_count, *new)] = self._on_both(["count(*)", *checksums])
+        (self.row_count, *old), (target_count, *new) = self._sums(checksums)
         if self.row_count != target_count:
-            text = f"has {counted(self.row_count, 'row')} on the source and {target_count:,} on the target"
+            noun = "row" if self._selection.is_whole else "changed row"
+            text = f"has {counted(self.row_count, noun)} on the source and {target_count:,} on the target"
             yield self._difference("", text, self._key or self._columns if with_examples else ())
             return
         if old[0] != new[0]:
@@ -63,7 +99,7 @@ class RowComparison:
     def _differing_values(self, *, with_examples: bool) -> Iterator[Difference]:
         key = self._key
         others = [column for column in self._columns if column not in key]
-        [(old_keys, *old)], [(new_keys, *new)] = self._on_both(
+        (_, old_keys, *old), (_, new_keys, *new) = self._sums(
             [_checksum(key), *(_checksum([*key, column]) for column in others)]
         )
         differing = [
@@ -109,18 +145,34 @@ class RowComparison:
 
     def _differing_group(self, group: str, compared: Sequence[str], condition: str) -> tuple[str, int, int]:
         """Return a value of the expression `group` whose rows differ, or "", and their number on each side."""
-        old, new = (
-            {value: (count, checksum) for value, count, checksum in rows}
-            for rows in self._on_both(
-                [group, "count(*)", _checksum(compared)], f"WHERE {condition} GROUP BY 1"
-            )
-        )
+        old, new = self._totals([_checksum(compared)], group, condition)
         value = min((value for value in old | new if old.get(value) != new.get(value)), default="")
-        return value, old.get(value, (0, 0))[0], new.get(value, (0, 0))[0]
+        return value, old.get(value, [0])[0], new.get(value, [0])[0]
 
-    def _on_both(self, expressions: Sequence[str], clauses: str = "") -> tuple[list[Row], list[Row]]:
-        """Run a query on both sides at once, because the application is down meanwhile."""
-        query = f"SELECT {', '.join(expressions)} FROM ONLY {self._table} {clauses}"
+    def _sums(self, checksums: Sequence[str]) -> tuple[list[int], list[int]]:
+        """Return the number of selected rows and their checksums, for each side."""
+        old, new = self._totals(checksums)
+        of_no_rows = [0] * (1 + len(checksums))
+        return old.get("", of_no_rows), new.get("", of_no_rows)
+
+    def _totals(
+        self, checksums: Sequence[str], group: str = "", condition: str = "true"
+    ) -> tuple[_Totals, _Totals]:
+        """Sum up the selected rows that meet a condition, by the expression `group`, or else in the group ""."""
+        expressions = ", ".join([group or "''", "count(*)", *checksums])
+        grouping = "GROUP BY 1" if group else ""
+        old: _Totals = {}
+        new: _Totals = {}
+        for sign, selected in self._selection.terms():
+            source_rows, target_rows = self._on_both(
+                f"SELECT {expressions} FROM ONLY {self._table} WHERE {selected} AND {condition} {grouping}"
+            )
+            _add(old, sign, source_rows)
+            _add(new, sign, target_rows)
+        return old, new
+
+    def _on_both(self, query: str) -> tuple[list[Row], list[Row]]:
+        """Run a query on both sides at once, because the application may be down meanwhile."""
         with ThreadPoolExecutor(1) as pool:
             target_rows = pool.submit(self._target.rows, query)
             try:

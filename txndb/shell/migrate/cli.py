@@ -17,7 +17,7 @@ from txndb.shell.migrate.compatibility import (
     offer_compatibility,
     set_compatibility,
 )
-from txndb.shell.migrate.cutover import abandon, cut_over
+from txndb.shell.migrate.cutover import abandon, compare_ahead, cut_over
 from txndb.shell.migrate.database import Database
 from txndb.shell.migrate.errors import MigrationError
 from txndb.shell.migrate.migration import Migration
@@ -35,7 +35,9 @@ class _Options(msgspec.Struct, frozen=True):
     target_address: str | None
     check: bool
     no_follow: bool
+    compare: bool
     cutover: bool
+    full_comparison: bool
     way_back: bool
     timeout: int
     accepted: tuple[str, ...]
@@ -50,9 +52,19 @@ class _Options(msgspec.Struct, frozen=True):
 @click.option("--check", is_flag=True, help="Only report what would not carry over.")
 @click.option("--no-follow", is_flag=True, help="Exit as soon as the target has caught up.")
 @click.option(
+    "--compare",
+    is_flag=True,
+    help="Compare the tables while the application runs. The next comparison reads only what has changed since.",
+)
+@click.option(
     "--cutover",
     is_flag=True,
-    help="Wait for the last change, compare all tables, copy the sequences, and stop replicating.",
+    help="Wait for the last change, compare the tables, copy the sequences, and stop replicating.",
+)
+@click.option(
+    "--full-comparison",
+    is_flag=True,
+    help="With --compare or --cutover, read every row, even if it was compared before.",
 )
 @click.option(
     "--way-back", is_flag=True, help="With --cutover, go on to replicate from the target to the source."
@@ -70,14 +82,14 @@ class _Options(msgspec.Struct, frozen=True):
     "accepted",
     multiple=True,
     metavar="NAME",
-    help="Let --cutover go on although this table, column or type differs. It can be given several times.",
+    help="Let --compare or --cutover pass although this table, column or type differs. It can be repeated.",
 )
 @click.option(
     "--compatibility",
     type=click.Choice(["postgres15", "postgres18"]),
     help="Set txndb.compatibility for the target database, instead of asking.",
 )
-@click.option("--abandon", is_flag=True, help="Stop replicating, and remove what was added to the source.")
+@click.option("--abandon", is_flag=True, help="Stop replicating, and remove the publication and the slots.")
 @click.option(
     "--source-address", metavar="URL", help="The source's URL for the target's server, if it differs."
 )
@@ -89,23 +101,14 @@ def command(**given: object) -> None:
     """Move a live database from or to PostgreSQL, or between clusters.
 
     The command reports what would not carry over. Once you accept that, it copies the schema and the rows into the
-    empty target database, and shows the lag. Then stop the application, and run it with --cutover. Every step can be
-    interrupted and repeated.
+    empty target database, and shows the lag. Then run it with --compare, stop the application, and run it with
+    --cutover. Every step can be interrupted and repeated.
 
     It needs pg_dump. Passwords come from the URLs, from TXNDB_SOURCE_PASSWORD and TXNDB_TARGET_PASSWORD, or from a
     prompt.
     """
     options = msgspec.convert(given, _Options)
-    if sum((options.check, options.no_follow, options.cutover, options.abandon)) > 1:
-        raise click.UsageError("Give only one of --check, --no-follow, --cutover and --abandon.")
-    if options.way_back and not options.cutover:
-        raise click.UsageError("--way-back needs --cutover.")
-    if options.accepted and not options.cutover:
-        raise click.UsageError("--accept-difference needs --cutover.")
-    if options.target_address and not options.way_back:
-        raise click.UsageError("--target-address needs --way-back.")
-    if options.compatibility and (options.check or options.cutover or options.abandon):
-        raise click.UsageError("--compatibility cannot be given with --check, --cutover or --abandon.")
+    _check_combination(options)
     try:
         with (
             closing(Database("source", options.source_url, options.source_address)) as source,
@@ -120,12 +123,33 @@ def command(**given: object) -> None:
         fail("interrupted. Repeat the command to continue, or use --abandon.", INTERRUPTED_EXIT_CODE)
 
 
+def _check_combination(options: _Options) -> None:
+    compares = options.compare or options.cutover
+    if sum((options.check, options.no_follow, options.compare, options.cutover, options.abandon)) > 1:
+        raise click.UsageError("Give only one of --check, --no-follow, --compare, --cutover and --abandon.")
+    if options.way_back and not options.cutover:
+        raise click.UsageError("--way-back needs --cutover.")
+    if options.accepted and not compares:
+        raise click.UsageError("--accept-difference needs --cutover or --compare.")
+    if options.full_comparison and not compares:
+        raise click.UsageError("--full-comparison needs --cutover or --compare.")
+    if options.target_address and not options.way_back:
+        raise click.UsageError("--target-address needs --way-back.")
+    if options.compatibility and (options.check or compares or options.abandon):
+        raise click.UsageError(
+            "--compatibility cannot be given with --check, --compare, --cutover or --abandon."
+        )
+
+
 def _run(source: Database, target: Database, options: _Options) -> None:
     confirm = partial(_confirm, is_accepted=options.yes)
     with target.exclusively(_LOCK_ID):
         migration = Migration.between(source, target)
         if options.check:
             check(migration)
+            return
+        if options.compare:
+            compare_ahead(migration, accepted=options.accepted, is_full=options.full_comparison)
             return
         if options.cutover:
             cut_over(
@@ -134,6 +158,7 @@ def _run(source: Database, target: Database, options: _Options) -> None:
                 with_way_back=options.way_back,
                 timeout_s=options.timeout,
                 accepted=options.accepted,
+                is_full=options.full_comparison,
             )
             return
         if options.abandon:
@@ -150,6 +175,7 @@ def _run(source: Database, target: Database, options: _Options) -> None:
     watch.wait_for_copy(migration)
     watch.wait_for_changes(migration)
     click.echo("To switch, stop the application and repeat this command with --cutover.")
+    click.echo("To keep that stop short, first repeat it with --compare, while the application runs.")
     if not options.no_follow:
         watch.follow(migration)
 

@@ -14,12 +14,13 @@ from typing import Final
 import click
 from msgspec.structs import replace
 
-from txndb.shell.migrate.comparison import compare_databases
+from txndb.shell.migrate.checkpoint import compare_databases
 from txndb.shell.migrate.database import APPLICATION_NAME
 from txndb.shell.migrate.display import counted, print_list, tracked
 from txndb.shell.migrate.errors import MigrationError, StatementError
 from txndb.shell.migrate.identities import print_identity_changes
 from txndb.shell.migrate.late_writes import watching_for_writes
+from txndb.shell.migrate.live_comparison import compare_live
 from txndb.shell.migrate.migration import Migration, Phase, State
 from txndb.shell.migrate.obstacles import check_may_publish, check_servers
 from txndb.shell.migrate.schema import load_schema
@@ -35,6 +36,13 @@ _NO_MIGRATION: Final = "no migration from this source to this target is in progr
 _ENDED: Final = "The replication has ended. Repeat the command to finish the cutover."
 
 
+def compare_ahead(migration: Migration, *, accepted: Collection[str], is_full: bool) -> None:
+    """Do the long part of a cutover's comparison while the application runs."""
+    if _state_of_complete_copy(migration).phase is Phase.ENDING:
+        raise MigrationError(_ENDED)
+    compare_live(migration, accepted, is_full=is_full)
+
+
 def cut_over(
     migration: Migration,
     confirm: Confirm,
@@ -42,18 +50,18 @@ def cut_over(
     with_way_back: bool,
     timeout_s: float,
     accepted: Collection[str],
+    is_full: bool,
 ) -> None:
-    """`accepted` names the tables, columns and types that may differ."""
-    state = migration.state()
-    if state is None:
-        raise MigrationError(_NO_MIGRATION, "It has not been started, or has already ended.")
-    _check_complete(migration, state)
+    """`accepted` names the tables, columns and types that may differ. `is_full` ignores earlier comparisons."""
+    state = _state_of_complete_copy(migration)
     way_back = migration.way_back()
     if with_way_back:
         _check_way_back(way_back)
     _print_clients(migration)
     confirm("Has everything stopped writing to the source?")
-    prepare_target = partial(_prepare_target, migration, accepted, with_way_back=with_way_back)
+    prepare_target = partial(
+        _prepare_target, migration, accepted, with_way_back=with_way_back, is_full=is_full
+    )
     try:
         if state.phase is Phase.ENDING:  # The source may have been written since the interrupted attempt.
             prepare_target()
@@ -107,9 +115,17 @@ def abandon(migration: Migration, confirm: Confirm) -> None:
     click.echo("The replication is removed. The target keeps the rows that it has received.")
 
 
+def _state_of_complete_copy(migration: Migration) -> State:
+    state = migration.state()
+    if state is None:
+        raise MigrationError(_NO_MIGRATION, "It has not been started, or has already ended.")
+    _check_complete(migration, state)
+    return state
+
+
 def _check_complete(migration: Migration, state: State) -> None:
     """Raise `MigrationError` unless each table of the source was copied, or was reported as left out."""
-    advice = "Run the command without --cutover, until the target has caught up."
+    advice = "Run the command without --cutover and --compare, until the target has caught up."
     if state.phase in (Phase.NEW, Phase.PUBLISHING):
         raise MigrationError("the copy has not started", advice)
     shared = set(migration.shared_tables())
@@ -155,9 +171,11 @@ def _check_way_back(way_back: Migration) -> None:
     print_identity_changes(way_back.source, tables)
 
 
-def _prepare_target(migration: Migration, accepted: Collection[str], *, with_way_back: bool) -> None:
+def _prepare_target(
+    migration: Migration, accepted: Collection[str], *, with_way_back: bool, is_full: bool
+) -> None:
     """Compare first, so that a repeated cutover never rewinds the sequences of a target that is already in use."""
-    compare_databases(migration.source, migration.target, migration.shared_tables(), accepted)
+    compare_databases(migration, accepted, is_full)
     _finish_schema(migration)
     _copy_sequences(migration)
     _refresh_materialized_views(migration)

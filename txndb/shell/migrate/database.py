@@ -198,6 +198,14 @@ class Database:
         """Return the first value of a query's result, or None if it has no rows."""
         return next(iter(self.column(sql, *parameters)), None)
 
+    def copied_lines(self, query: str) -> Iterator[str]:
+        """Yield a query's rows in the text format of COPY, without holding them all in memory."""
+        rest = b""
+        with self.naming_errors():
+            for chunk in self.connection.copy_out(f"COPY ({query}) TO STDOUT"):
+                *lines, rest = (rest + chunk).split(b"\n")
+                yield from (line.decode() for line in lines)
+
     @contextmanager
     def transaction(self, *, commits: bool = True) -> Iterator[None]:
         self.run("BEGIN")

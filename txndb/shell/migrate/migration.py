@@ -1,7 +1,7 @@
 """The state of a migration, which lives in the two databases so that any step can be interrupted and repeated.
 
 The target's subscription, and the source's publication and slot, share one name. The subscription's comment records the
-phase.
+phase, and what `--compare` has found. That step also adds a journal to each side.
 
 Invariants:
 1. The subscription is created first and dropped last, so it always leads to whatever else has to be cleaned up.
@@ -26,6 +26,7 @@ import msgspec
 from txndb.shell.migrate.database import Database, qualified_name
 from txndb.shell.migrate.display import print_list
 from txndb.shell.migrate.errors import MigrationError, StatementError
+from txndb.shell.migrate.journal import Journal
 from txndb.shell.migrate.publication import NAME_PREFIX, Publication
 from txndb.shell.migrate.slot import Slot
 from txndb.shell.migrate.subscriber import tables_closed_to_their_owners
@@ -47,6 +48,23 @@ class Phase(StrEnum):
     """A cutover or --abandon has ended the replication, and has yet to clean up."""
 
 
+class Verified(msgspec.Struct, frozen=True, array_like=True):
+    """A table whose rows are equal, except for those that a journal lists. Every role can read this record."""
+
+    fingerprint: str
+    accepted: list[str]
+    """The names of the table and its columns that were allowed to differ."""
+    differing: list[str]
+    """The columns that did differ, with "" for the whole table."""
+
+
+class Checkpoint(msgspec.Struct, frozen=True):
+    """The result of `--compare`. It holds only while the two journals begin at its positions."""
+
+    positions: tuple[int, int]
+    tables: dict[str, Verified]
+
+
 class State(msgspec.Struct, frozen=True):
     """The subscription's comment, as JSON."""
 
@@ -55,6 +73,7 @@ class State(msgspec.Struct, frozen=True):
     """The tables whose rows the user has agreed to leave behind."""
     late_statements: list[str] = []
     """The part of the schema that waits for the cutover."""
+    checkpoint: Checkpoint | None = None
 
 
 def _name_prefix(source: Database) -> str:
@@ -75,6 +94,7 @@ class Migration:
         self.name = _name_prefix(source) + token
         self.publication = Publication(source, self.name)
         self.slot = Slot(source, self.name)
+        self.journals = Journal(source, f"{self.name}_source"), Journal(target, f"{self.name}_target")
 
     @classmethod
     def between(cls, source: Database, target: Database) -> Migration:
@@ -161,6 +181,10 @@ class Migration:
     def enter(self, phase: Phase) -> None:
         self.target.run(self.recording(msgspec.structs.replace(self.state() or State(), phase=phase)))
 
+    def record_checkpoint(self, checkpoint: Checkpoint | None) -> None:
+        state = msgspec.structs.replace(self.state() or State(), checkpoint=checkpoint)
+        self.target.run(self.recording(state))
+
     def _creating(self, name: str, publications: Sequence[str], options: str) -> str:
         connection = quote_literal(self.source.connection_string_for_peer())
         names = ", ".join(publications)
@@ -217,12 +241,14 @@ class Migration:
             raise MigrationError(str(error), advice, next_step) from None
 
     def stop(self) -> None:
-        """End the replication for good. The slot goes first, because it fills the source's disk and needs no lock."""
+        """End the replication for good. The slots go first, because they fill the disks and need no lock."""
         if self.state() is not None:
             self.enter(Phase.ENDING)
             self.alter_subscription("DISABLE")
             self.alter_subscription("SET (slot_name = NONE)")
         self.slot.drop()
+        for journal in self.journals:
+            journal.drop()
         self.publication.drop()
 
     def drop_subscription(self) -> None:

@@ -33,6 +33,25 @@ def check_may_publish(publisher: Database, subscriber: Database, tables: Sequenc
     refuse(publisher, subscriber, identity_obstacles(publisher, subscriber, tables))
 
 
+def journal_obstacles(source: Database, target: Database) -> Iterator[str]:
+    """Describe what keeps a side from having a journal. It must leave the slots that a cutover or a way back needs."""
+    for database, slot_count in ((source, SLOTS_NEEDED), (target, SLOTS_NEEDED + 1)):
+        yield from _slot_obstacles(database, slot_count)
+        if (
+            database.is_txndb
+            and database.value("SELECT to_regclass('txndb_internal.object_versions')") is None
+        ):
+            yield f"The {database.side} needs a newer release of txndb."
+
+
+def _slot_obstacles(database: Database, slot_count: int) -> Iterator[str]:
+    if database.value("SHOW wal_level") != "logical":
+        yield f"The {database.side} needs wal_level = logical, which takes a restart."
+    used_slots = database.value("SELECT count(*) FROM pg_replication_slots")
+    if int(database.value("SHOW max_replication_slots")) - used_slots < slot_count:
+        yield f"The {database.side} needs {slot_count} free replication slots. Raise max_replication_slots."
+
+
 def _server_obstacles(publisher: Database, subscriber: Database) -> Iterator[str]:
     for database in (publisher, subscriber):
         if database.major_version < POSTGRES_VERSION_MIN:
@@ -40,11 +59,7 @@ def _server_obstacles(publisher: Database, subscriber: Database) -> Iterator[str
         if database.value("SELECT pg_is_in_recovery()"):
             yield f"The {database.side} is a standby. Use its primary."
     side = publisher.side
-    if publisher.value("SHOW wal_level") != "logical":
-        yield f"The {side} needs wal_level = logical, which takes a restart."
-    used_slots = publisher.value("SELECT count(*) FROM pg_replication_slots")
-    if int(publisher.value("SHOW max_replication_slots")) - used_slots < SLOTS_NEEDED:
-        yield f"The {side} needs {SLOTS_NEEDED} free replication slots. Raise max_replication_slots."
+    yield from _slot_obstacles(publisher, SLOTS_NEEDED)
     if not publisher.value("SELECT rolsuper OR rolreplication FROM pg_roles WHERE rolname = current_user"):
         yield f"The {side}'s user needs the attribute REPLICATION."
     if not publisher.value("SELECT has_database_privilege(current_database(), 'CREATE')"):

@@ -22,9 +22,10 @@ class Slot:
     PostgreSQL goes on creating a slot after its client was killed. Such an *unfinished* slot has no position yet.
     """
 
-    def __init__(self, database: Database, name: str) -> None:
+    def __init__(self, database: Database, name: str, plugin: str = "pgoutput") -> None:
         self.database = database
         self.name = name
+        self._plugin = plugin
 
     def _is_active(self) -> bool | None:
         """Return None if the slot does not exist."""
@@ -43,7 +44,7 @@ class Slot:
                 status.show(waiting)
             if is_active is None:
                 self.database.rows(
-                    "SELECT 1 FROM pg_create_logical_replication_slot(%s, 'pgoutput')", self.name
+                    "SELECT 1 FROM pg_create_logical_replication_slot(%s, %s)", self.name, self._plugin
                 )
 
     def current_position(self) -> int:

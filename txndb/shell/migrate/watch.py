@@ -88,7 +88,7 @@ class _Lag:
         return f"lag {lag_s:.0f} s, {decimal(distance)} of WAL"
 
 
-def wait_for_changes(migration: Migration, timeout_s: float = math.inf) -> None:
+def wait_for_changes(migration: Migration, timeout_s: float = math.inf, *, is_quiet: bool = False) -> None:
     """Wait until the target has everything that the source has committed by now."""
     deadline_s = time.monotonic() + timeout_s
     position = migration.slot.current_position()
@@ -103,7 +103,8 @@ def wait_for_changes(migration: Migration, timeout_s: float = math.inf) -> None:
                     f"the target has not caught up within {timeout_s:g} s: {text}", migration.trouble()
                 )
             status.show(f"Catching up: {text}")
-    click.echo("The target has caught up.")
+    if not is_quiet:
+        click.echo("The target has caught up.")
 
 
 def follow(migration: Migration) -> None:
