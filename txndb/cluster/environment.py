@@ -10,9 +10,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from txndb.clock import TimeSource
-from txndb.memory.budget import Scratch
+from txndb.memory.budget import MemoryBudget, Scratch
 from txndb.primitives.ids import NodeId
 from txndb.resources.limits import NodeLimits
+from txndb.resources.pool import Pool
 from txndb.sql.backup.archive import Location
 from txndb.storage.disk import Disk
 from txndb.storage.versioned import VersionedEngine
@@ -120,6 +121,9 @@ class Environment(Protocol):
 
     def open_scratch(self) -> Scratch:
         """Open a temporary file."""
+
+    def open_pool(self, memory: MemoryBudget) -> Pool:
+        """Return the pool for pure bulk work, whose processes count towards `memory`. The environment closes it."""
 
     def open_worker(self, name: str) -> IoExecutor:
         """Start a worker for long computations, which yields the processor to the node's other work."""

@@ -116,6 +116,7 @@ class Node:
         self.options = options
         self.limits = options.limits
         self.memory = MemoryBudget(options.limits, env.open_scratch, options.memory.working_bytes)
+        self.pool = env.open_pool(self.memory)
         self.node = NodeId(0)
         self.incarnation = 0
         self.cluster_id = b""

@@ -62,6 +62,7 @@ class MemoryKind(StrEnum):
     DEFINITIONS = "definitions"
     NETWORK = "network buffers"
     BACKUP = "backup"
+    WORKERS = "worker processes"
 
 
 class MemoryPlan(NamedTuple):
@@ -226,6 +227,10 @@ class MemoryBudget:
     def bytes(self) -> int:
         """The memory that all reservations hold."""
         return self.spillable_bytes + self.pinned_bytes
+
+    def has_room_for(self, more_bytes: int) -> bool:
+        """Return whether optional work may take this much, which must not make others spill."""
+        return self.bytes + more_bytes <= self.spill_above_bytes
 
     def open(self, kind: MemoryKind, owner: Owner) -> Reservation:
         """Return an empty reservation. The budget does not know of it while it is empty."""

@@ -271,6 +271,8 @@ class NodeLimits(msgspec.Struct, frozen=True):
     replication_slots: int = 100
     idle_slot_us: int = 7 * 24 * 3600 * 1_000_000
     """A replication slot that has had no reader for this long is invalidated."""
+    worker_processes: int = 8
+    """The most processes that do bulk work for the node. It also leaves one core free, and 0 turns them off."""
 
 
 CEILINGS: Final = {

@@ -201,7 +201,7 @@ def parse_limits(texts: Sequence[str]) -> NodeLimits:
             raise ConfigError(f"--limit {text}: expected a number{f' with a unit: {names}' if names else ''}")
         number = int(float(found[1]) * units.get(found[2], 1))
         if number > CEILINGS.get(key, number) or (
-            number == 0 and key not in ("lock_wait_us", "columnar_bytes")
+            number == 0 and key not in ("lock_wait_us", "columnar_bytes", "worker_processes")
         ):
             expected = f"a value from 1 to {CEILINGS[key]}" if key in CEILINGS else "a value of at least 1"
             raise ConfigError(f"--limit {text}: expected {expected}")

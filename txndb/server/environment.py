@@ -22,8 +22,9 @@ from typing import TYPE_CHECKING, Any, Final
 from txndb.clock import TimeSource
 from txndb.cluster.environment import IoExecutor, Rand, Transport
 from txndb.errors import CorruptionError, InternalError, StoreError
-from txndb.memory.budget import MemoryPlan, Scratch
+from txndb.memory.budget import MemoryBudget, MemoryPlan, Scratch
 from txndb.resources.limits import NodeLimits
+from txndb.resources.pool import Pool
 from txndb.server.disk.datadir import DataDir
 from txndb.server.disk.io import InlineIo, ThreadIo
 from txndb.server.disk.locations import open_location
@@ -32,6 +33,7 @@ from txndb.server.disk.scratch import ScratchSpace
 from txndb.server.duck_worker import LIBRARIES, DuckWorker
 from txndb.server.logs import one_line
 from txndb.server.outgoing import TcpSocket
+from txndb.server.pool.core import ProcessPool
 from txndb.server.resources import plan_memory
 from txndb.server.timesource import SystemTime
 from txndb.sql.backup.archive import Location
@@ -119,7 +121,11 @@ class RealEnvironment:
         fatal: Callable[[BaseException], None] = end_process,
         memory: MemoryPlan | None = None,
         data_files: int | None = None,
+        *,
+        starts_processes: bool = False,
     ) -> None:
+        self._starts_processes = starts_processes
+        self._pool: ProcessPool | None = None
         self.memory = memory or plan_memory(has_disk=data is not None)
         self._data_files = data_files
         self.is_volatile = data is None
@@ -165,6 +171,12 @@ class RealEnvironment:
             self._scratch = ScratchSpace(None if self._data is None else str(self._data.path), worker)
         return self._scratch.open()
 
+    def open_pool(self, memory: MemoryBudget) -> Pool:
+        if not self._starts_processes:
+            return InlineIo()
+        self._pool = ProcessPool(memory, self.event)
+        return self._pool
+
     def open_worker(self, name: str) -> IoExecutor:
         worker = DuckWorker(name)
         self._workers += (worker,)
@@ -198,6 +210,8 @@ class RealEnvironment:
 
     async def close(self) -> None:
         """Stop the workers after their queued calls."""
+        if self._pool is not None:
+            await self._pool.close()
         for worker in self._workers:
             await worker.close()
 

@@ -216,7 +216,7 @@ class NodeProcess:
         rpc = await bind("rpc", rpc_at, transport.listen)
         http = await self._start_http(listeners["http"], access)
         self._environment = environment = RealEnvironment(
-            self._data, source, transport, memory=memory, data_files=data_files
+            self._data, source, transport, memory=memory, data_files=data_files, starts_processes=True
         )
         environment.has_peers = lambda: bool(transport.peers)
         self._node = node = await self._open_node(environment)

@@ -27,8 +27,9 @@ from txndb.cluster.environment import IoExecutor, Rand, Transport
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import Policy
 from txndb.errors import TxndbError
-from txndb.memory.budget import MemoryScratch, Scratch
+from txndb.memory.budget import MemoryBudget, MemoryScratch, Scratch
 from txndb.resources.limits import CATALOG_LEASE_US, OUTCOME_TTL_US, PAGE_CACHE_BYTES_MIN, NodeLimits
+from txndb.resources.pool import Pool
 from txndb.sim.machine.bucket import Bucket
 from txndb.sim.machine.clocks import ClockOptions, SimClock
 from txndb.sim.machine.disk import PowerLostError, SimDisk
@@ -243,6 +244,10 @@ class SimEnvironment:
     async def connect(self, host: str, port: int) -> SimSocket:
         shared = self.host.shared
         return shared.sockets.connect(shared.network, Endpoint(self.host.machine, self.incarnation), host)
+
+    def open_pool(self, memory: MemoryBudget) -> Pool:
+        rng = derive(self.host.shared.seed, "pool", self.host.machine, self.host.boots)
+        return SimIo(self.incarnation, rng, WORKER_TIMES)
 
     def open_worker(self, name: str) -> IoExecutor:
         return SimIo(self.incarnation, Random(self.rand.randrange(1 << 32)), WORKER_TIMES)
