@@ -31,6 +31,7 @@ MEASURED: Final = {
     "replicas moved": "txndb_replica_changes_total",
     "ranges merged": "txndb_range_merges_total",
     "a range snapshot was resumed": "txndb_snapshots_resumed_total",
+    "a range snapshot was ingested": "txndb_snapshot_files_total",
     "statements ran in a batch": "txndb_statement_batches_total",
     "a node retried a statement": "txndb_transaction_retries_total",
     "admission refused a statement": "txndb_admission_refused_total",

@@ -31,7 +31,7 @@ from txndb.sql.executor.modify import modify_table
 from txndb.sql.replication import epochs, slots, sorting
 from txndb.sql.session.advisory import table as advisory
 from txndb.sql.workers import concurrent_index
-from txndb.storage import changes, extents, recent_changes
+from txndb.storage import changes, extents, recent_changes, version_files
 from txndb.txn.buffer import sorted_run, spilled, write_buffer
 from txndb.txn.commit import committer, write_set
 from txndb.txn.locks import escalation, locking
@@ -75,6 +75,7 @@ Writes are prepared two per Raft entry, and a new leader rebuilds their locks pe
 PIECES: Final = (
     Variant(snapshots, "CHUNK_BYTES", 1_000),
     Variant(receiving, "GATHERED_BYTES_MAX", 0),
+    Variant(version_files, "FILE_BYTES_MIN", 400),
     Variant(sending, "RESUMED_CHUNKS_MIN", 1),
     Variant(sorted_run, "BLOCK_WRITES_MAX", 2),
     Variant(sorted_run, "PAGE_BLOCKS_MAX", 2),
@@ -87,7 +88,7 @@ PIECES: Final = (
     Variant(spilled, "MERGED_RUNS", 2),
     Variant(write_buffer, "SHORT_PAGE_KEYS", 2),
 )
-"""Patches for odd seeds: snapshots have many chunks, are written in place, and resume after an interruption. Write
+"""Patches for odd seeds: snapshots have many chunks, are ingested as files, and resume after an interruption. Write
 buffers are read in small pages, and their scratch files are merged often. Replication streams advance in short steps.
 The tasks of distributed queries keep their output, which is pulled in small pages.
 """

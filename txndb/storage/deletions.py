@@ -36,8 +36,14 @@ class RecentDeletions:
         self._groups.append((self.newest_ts, keys, size))
         self._bytes += size
         while self._bytes > BYTES_MAX:
-            self.complete_from_ts, _, size = self._groups.popleft()
+            forgotten_ts, _, size = self._groups.popleft()
+            self.complete_from_ts = max(self.complete_from_ts, forgotten_ts)
             self._bytes -= size
+
+    def add_unlisted(self, ts: int) -> None:
+        """Record that unknown keys were deleted at or below `ts`."""
+        self.newest_ts = max(self.newest_ts, ts)
+        self.complete_from_ts = max(self.complete_from_ts, ts)
 
     def since(self, ts: int, start: bytes, end: bytes) -> list[bytes] | None:
         """Return sorted keys that include all in [start, end) that were deleted above `ts`, or None if the list does

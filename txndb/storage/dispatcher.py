@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable
 from typing import NamedTuple, Protocol
 
@@ -38,6 +38,13 @@ class WriteDispatcher:
             self.groups[owner] = _Group(ordered, [watcher.start for watcher in ordered], after_write)
         else:
             self.groups.pop(owner, None)
+
+    def is_watched(self, start: bytes, end: bytes) -> bool:
+        """Return whether any watcher has keys of this span."""
+        return any(
+            (count := bisect_left(starts, end)) and watchers[count - 1].end > start
+            for watchers, starts, _ in self.groups.values()
+        )
 
     def dispatch(self, batch: WriteBatch) -> None:
         for watchers, starts, after_write in self.groups.values():

@@ -7,8 +7,8 @@ up to some point and none after it (rule P3).
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Protocol
+from collections.abc import Iterable, Iterator
+from typing import Protocol, Self
 
 Pair = tuple[bytes, bytes]
 Op = tuple[int, bytes, bytes]
@@ -86,6 +86,16 @@ class Cursor(Protocol):
         """Return the keys and the values of the first pairs that `iterate` would yield. The values must be small."""
 
 
+class SortedFile(Protocol):
+    """A file that an engine can ingest. It can be pickled, so another process may write it."""
+
+    def write(self, pairs: Iterable[Pair]) -> Self:
+        """Fill the file with at least one pair, in key order, and return it. This blocks, and may raise `OSError`."""
+
+    def discard(self) -> None:
+        """Remove the file, unless it has been ingested."""
+
+
 class Engine(Reader, Protocol):
     """An ordered, crash-consistent key-value store."""
 
@@ -100,6 +110,16 @@ class Engine(Reader, Protocol):
 
     def write(self, batch: WriteBatch) -> None:
         """Apply a batch atomically; durable after the next `sync()`."""
+
+    def new_file(self) -> SortedFile:
+        """Return an empty file for `ingest`."""
+
+    def ingest(self, files: list[SortedFile]) -> bool:
+        """Add the pairs of files that do not overlap, atomically. They are durable at once, even if earlier batches are
+        not. This blocks while the disk syncs a few blocks, so call it directly after a successful `sync()`.
+
+        Return False, and change nothing, if the memtable has writes among their keys. `needs_flush` then becomes true.
+        """
 
     def sync(self) -> None:
         """Block until every earlier write is durable (call it in a worker)."""

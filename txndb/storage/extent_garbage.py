@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from txndb.encoding.keys import user_key_of_bound
 from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.storage import mvcc
 from txndb.storage.engine import ForwardReader, WriteBatch
@@ -46,9 +47,9 @@ def walk(
 def _walk_extent(engine: VersionedEngine, extent: Extent, threshold: int, rows_max: int) -> Iterator[Garbage]:
     """Yield the garbage of one extent, and then set its next due time."""
     extent_end = extent.end
-    start: bytes | None = _user_key(extent.start)[0]
-    end, is_among_versions = _user_key(extent_end)
-    end += b"\0" * is_among_versions
+    start: bytes | None = user_key_of_bound(extent.start)
+    is_end_among_versions = b"\x00\x01" in extent_end
+    end = user_key_of_bound(extent_end) + b"\0" * is_end_among_versions
     reader: ForwardReader = engine if extent.summary.transient_ts else KeysWithHistory(engine)
     extent.due_since_walk_ts = TIMESTAMP_MAX
     due_ts: int = TIMESTAMP_MAX
@@ -71,9 +72,3 @@ def _walk_extent(engine: VersionedEngine, extent: Extent, threshold: int, rows_m
         )
         yield Garbage([key for _, key, _ in deletions.ops], page.removed_bytes, min(share, 1))
     engine.extents.on_walked(extent, extent_end, threshold, due_ts)
-
-
-def _user_key(bound: bytes) -> tuple[bytes, bool]:
-    """Return the user key at which an extent begins or ends, and whether it does so among that key's versions."""
-    escaped, terminator, _ = bound[1:].partition(b"\x00\x01")
-    return escaped.replace(b"\x00\xff", b"\x00"), bool(terminator)

@@ -228,6 +228,18 @@ class ExtentMap:
         self._starts[first : first + len(cleared)] = [low]
         self.unsaved[low] = self._extents[first]
 
+    def on_ingested(self, low: bytes, high: bytes, summary: Summary) -> None:
+        """Let one extent cover a span that is about to get its first versions, which have this summary."""
+        extent, *others = self.within(low, high)
+        for _ in others:
+            self.merge_with_next(extent)
+        summary.stored_ts = max(summary.stored_ts, extent.summary.stored_ts)
+        extent.summary = summary
+        extent.due_since_walk_ts = summary.due_ts
+        self.listed_bytes -= extent.changes.size_bytes
+        extent.changes = RecentChanges(summary.stored_ts)
+        self.unsaved[low] = extent
+
     def on_removed(self, keys: Sequence[bytes], size_bytes: int) -> None:
         """Account for garbage collection of these versions, which together have this size."""
         counts: dict[Extent, int] = {}

@@ -11,14 +11,15 @@ from __future__ import annotations
 
 import os
 import weakref
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
+from typing import Self
 
 import msgspec
 from sortedcontainers import SortedDict
 
 from txndb.errors import StoreError
-from txndb.storage.engine import DELETE, PUT, Cursor, Pair, WriteBatch
+from txndb.storage.engine import DELETE, PUT, Cursor, Pair, SortedFile, WriteBatch
 
 _IMAGE_NAME = "image.msgpack"
 
@@ -68,6 +69,15 @@ class MemoryEngine:
             else:
                 for doomed in list(data.irange(key, value, inclusive=(True, False))):
                     del data[doomed]
+
+    def new_file(self) -> MemoryFile:
+        return MemoryFile()
+
+    def ingest(self, files: list[SortedFile]) -> bool:
+        for file in files:
+            assert isinstance(file, MemoryFile)
+            self.write(file.batch)
+        return True
 
     def sync(self) -> None:
         """Do nothing, because this engine is not durable."""
@@ -128,6 +138,24 @@ class MemoryEngine:
 
     def close(self) -> None:
         self._closed = True
+
+
+class MemoryFile:
+    """A `SortedFile` in memory."""
+
+    def __init__(self) -> None:
+        self.batch = WriteBatch()
+
+    def write(self, pairs: Iterable[Pair]) -> Self:
+        self.batch = WriteBatch()
+        for key, value in pairs:
+            if self.batch.ops and key <= self.batch.ops[-1][1]:
+                raise OSError("the keys of a file must be ascending")
+            self.batch.put(key, value)
+        return self
+
+    def discard(self) -> None:
+        self.batch = WriteBatch()
 
 
 class _Cursor:

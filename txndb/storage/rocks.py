@@ -39,7 +39,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from operator import le
-from typing import Final
+from typing import Final, cast
 
 from rocksdict import (
     BlockBasedIndexType,
@@ -47,6 +47,7 @@ from rocksdict import (
     Cache,
     Checkpoint,
     DBCompressionType,
+    IngestExternalFileOptions,
     Options,
     Rdict,
     RdictIter,
@@ -56,8 +57,9 @@ from rocksdict import WriteBatch as RocksBatch
 
 from txndb.errors import CorruptionError, StoreError, TxndbError
 from txndb.host.platform import flush_drive_cache, open_files_limit
-from txndb.storage.engine import DELETE, PUT, WriteBatch
+from txndb.storage.engine import DELETE, PUT, SortedFile, WriteBatch
 from txndb.storage.rocks_cursor import RocksCursor
+from txndb.storage.rocks_ingest import RocksFile, remove_leftovers
 from txndb.storage.rocks_space import SpaceReclaimer
 from txndb.storage.rocks_threads import THREAD_POOLS
 
@@ -127,6 +129,7 @@ class RocksEngine:
         open_files: int | None = None,
     ) -> None:
         self._db = _open(path, _options(cache_bytes, open_files))
+        remove_leftovers(path)
         self._new_options: dict[str, str] = {}
         """The options that the next `sync` changes."""
         self._reclaimer = SpaceReclaimer(self._db, monotonic_s, self._new_options)
@@ -140,6 +143,7 @@ class RocksEngine:
         self._unflushed_bytes = 0
         self._covered_gaps = 0
         self._has_slow_gap = False
+        self._is_in_way_of_file = False
         self._early_flush_from_s = 0.0
         self._writes = 0
         self._synced_writes = 0
@@ -277,6 +281,26 @@ class RocksEngine:
             raise self._poison("a write", error) from error
         self._writes += 1
 
+    def new_file(self) -> RocksFile:
+        return RocksFile(self._path, _file_options)
+
+    def ingest(self, files: list[SortedFile]) -> bool:
+        if self._failed:
+            raise StoreError(self._failed)
+        options = IngestExternalFileOptions()
+        options.set_move_files(True)
+        options.set_allow_blocking_flush(False)  # It would switch the memtable without a sync (P3).
+        try:
+            self._db.ingest_external_file([cast(RocksFile, file).path for file in files], options)
+            flush_drive_cache(self._path)
+        except Exception as error:  # the binding raises plain Exception
+            if "requires flush" not in str(error):
+                raise self._poison("the ingestion of a file", error) from error
+            self._is_in_way_of_file = not self._db.property_int_value("rocksdb.num-immutable-mem-table")
+            return False
+        self._may_be_behind = True
+        return True
+
     def sync(self) -> None:
         self._sync_writes()
         while self._new_options and not self._closed:
@@ -325,6 +349,7 @@ class RocksEngine:
         now_s = self._monotonic_s()
         self._covered_gaps = 0
         self._has_slow_gap = False
+        self._is_in_way_of_file = False
         self._early_flush_from_s = now_s + EARLY_FLUSH_EVERY_S
         if self._should_reclaim():
             self._reclaimer.begin()
@@ -367,7 +392,7 @@ class RocksEngine:
         return behind
 
     def needs_flush(self) -> bool:
-        if self._unflushed_bytes >= FLUSH_BYTES or self._should_reclaim():
+        if self._unflushed_bytes >= FLUSH_BYTES or self._is_in_way_of_file or self._should_reclaim():
             return True
         has_costly_gaps = self._has_slow_gap or self._covered_gaps >= FLUSH_GAPS
         return has_costly_gaps and self._monotonic_s() >= self._early_flush_from_s
@@ -482,6 +507,10 @@ def _unreadable(path: str, error: Exception) -> TxndbError:
             hint="Replace this node by a new one; its ranges have other replicas.",
         )
     return StoreError(f"a read of the store in {path} failed: {text}")
+
+
+def _file_options() -> Options:
+    return _options(cache_bytes=0)
 
 
 def _options(cache_bytes: int, open_files: int | None = None) -> Options:

@@ -25,15 +25,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from heapq import merge
-from typing import Final
+from typing import Final, NamedTuple
 
 from txndb.encoding.keys import DATA, LIVE, is_transient_version, prefix_end, store_key
 from txndb.errors import InternalError
 from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.storage.deletions import RecentDeletions
 from txndb.storage.dispatcher import WriteDispatcher
-from txndb.storage.engine import DELETE, DELETE_RANGE, PUT, Cursor, Engine, Op, Pair, WriteBatch
-from txndb.storage.extents import ExtentMap
+from txndb.storage.engine import DELETE, DELETE_RANGE, PUT, Cursor, Engine, Op, Pair, SortedFile, WriteBatch
+from txndb.storage.extents import ExtentMap, Summary
 
 LIVE_VALUE_BYTES_MAX: Final = 2048
 """Up to this size, moving a value costs less than the iterator that reads and writes would need to find it.
@@ -66,6 +66,16 @@ def versions_end(live_key: bytes) -> bytes:
     An escaped key ends with the bytes 00 01, and contains 00 02 nowhere.
     """
     return DATA + live_key[1:-1] + b"\x02"
+
+
+class IngestedVersions(NamedTuple):
+    """What the engine must know about versions that reach the engine below without passing through `write`."""
+
+    extents: list[tuple[bytes, Summary]]
+    """The start and the summary of each extent that they fill."""
+    end: bytes
+    deleted_ts: int
+    """No key's newest version is a tombstone above this."""
 
 
 class VersionedEngine:
@@ -167,9 +177,11 @@ class VersionedEngine:
                     if is_transient_version(key):
                         translated.delete(LIVE + key[1:-8])
             else:
-                translated.delete_range(key, min(value, LIVE))
+                if key < DATA:
+                    translated.delete_range(key, min(value, DATA))
                 if value > DATA:
-                    translated.delete_range(_live_bound(key), _live_bound(value))
+                    self._clear_unless_empty(translated, max(key, DATA), min(value, LIVE))
+                    self._clear_unless_empty(translated, _live_bound(key), _live_bound(value))
                     cleared.append((key, value))
                     self.extents.on_cleared(max(key, DATA), min(value, DATA_END))
                     versions = {
@@ -185,6 +197,11 @@ class VersionedEngine:
         if versions:
             self._place(translated, versions, is_cleared=False)
         return translated
+
+    def _clear_unless_empty(self, batch: WriteBatch, start: bytes, end: bytes) -> None:
+        """A needless range deletion would keep a snapshot's files out of the last level, so they would be rewritten."""
+        if start < end and self.physical.cursor(end).seek(start) < end:
+            batch.delete_range(start, end)
 
     def _place(self, batch: WriteBatch, versions: dict[bytes, bytes], *, is_cleared: bool) -> None:
         """Add the operations that store `versions`. With `is_cleared`, the batch has removed their keys' others."""
@@ -254,6 +271,26 @@ class VersionedEngine:
         if newest_ts > self.deletions.newest_ts:
             batch.put(_DELETED_TS_KEY, newest_ts.to_bytes(8, "big"))
         self.deletions.add(live_keys, newest_ts)
+
+    # ---- ingesting (rule Z6)
+
+    def new_file(self) -> SortedFile:
+        return self.physical.new_file()
+
+    def can_ingest(self, start: bytes, end: bytes) -> bool:
+        """Return whether the versions of a span may bypass `write` now."""
+        return self.is_migrated and not self.dispatcher.is_watched(start, end)
+
+    def expect(self, versions: IngestedVersions) -> WriteBatch:
+        """Account for versions that will bypass `write`. The returned batch must be durable before they are stored."""
+        batch = WriteBatch()
+        if versions.deleted_ts > self.deletions.newest_ts:
+            batch.put(_DELETED_TS_KEY, versions.deleted_ts.to_bytes(8, "big"))
+        self.deletions.add_unlisted(versions.deleted_ts)
+        ends = [*(start for start, _ in versions.extents[1:]), versions.end]
+        for (start, summary), end in zip(versions.extents, ends, strict=True):
+            self.extents.on_ingested(start, end, summary)
+        return batch
 
     # ---- migrating
 

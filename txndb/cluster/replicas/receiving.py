@@ -1,7 +1,7 @@
 """Receives Raft snapshots, one at a time (rules P4, P5, G8, G9).
 
 A small snapshot is buffered in memory and replaces the replica's state in one batch. For a larger one, the replica's
-old state is deleted first, and the chunks are written to the engine as they arrive. A marker record makes a restart
+old state is deleted first, and the chunks are loaded into the engine as they arrive. A marker record makes a restart
 delete such partial data, and the applied index is written last. The data of a broken stream is retained for a while, so
 that its sender can resume.
 """
@@ -13,17 +13,15 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from txndb.cluster import compat
+from txndb.cluster.replicas.loading import SnapshotLoader
 from txndb.cluster.replicas.replica_gc import ReplicaGC
 from txndb.cluster.replicas.role import HoldingNode
 from txndb.cluster.replicas.snapshots import POSITION, IncomingSnapshot, SnapshotHeader, read_header
 from txndb.cluster.replicas.store import Slot
 from txndb.cluster.wire.envelopes import Chain
 from txndb.ranges.replica import ENGINE_COPIES
-from txndb.storage.engine import WriteBatch
 
 GATHERED_BYTES_MAX = 1024 * 1024
-SYNC_CHUNKS: Final = 16
-"""The engine is synced in its worker after this many chunks. Otherwise one large sync would block the loop."""
 IDLE_US: Final = 6_000_000
 """An incomplete snapshot that has received nothing for this long is discarded if another range's snapshot arrives."""
 PARTIAL_TTL_US: Final = 60_000_000
@@ -40,6 +38,8 @@ class SnapshotTransfer:
         self.stream: Chain | None = None
         """The stream from which chunks are currently accepted, or None. Chunks from an older stream are refused."""
         self.heard_us = 0
+        self.loader: SnapshotLoader | None = None
+        """Set once the snapshot is too large to stay in memory."""
 
 
 class SnapshotReceiver:
@@ -65,9 +65,12 @@ class SnapshotReceiver:
             async for chunk in chunks:
                 if transfer.stream is not stream or not await self._store_chunk(transfer, stream.open(chunk)):
                     return REFUSED
+            if transfer.stream is stream:
+                transfer.incoming.must_be_whole()
+                if transfer.loader is not None and not await transfer.loader.finish():
+                    self._abandon(transfer)
             if transfer.stream is not stream:
                 return REFUSED
-            transfer.incoming.must_be_whole()
         finally:
             if transfer.stream is stream:
                 transfer.stream = None
@@ -167,18 +170,20 @@ class SnapshotReceiver:
             wanted = store.installer.may_hold(slot, incoming.descriptor) and store.lifecycle.uninitialize(
                 slot, incoming.descriptor
             )
+        if wanted:
+            transfer.loader = transfer.loader or SnapshotLoader(self._node, slot, incoming.descriptor)
+            pairs = incoming.pairs
+            incoming.pairs = []
+            incoming.in_place = True
+            wanted = await transfer.loader.add(pairs)
         if not wanted:
+            self._abandon(transfer)
+        return wanted
+
+    def _abandon(self, transfer: SnapshotTransfer) -> None:
+        transfer.stream = None
+        if self.transfer is transfer:
             self._discard_transfer()
-            return False
-        batch = WriteBatch()
-        for key, value in incoming.pairs:
-            batch.put(key, value)
-        incoming.pairs = []
-        incoming.in_place = True
-        store.writer.write(batch)
-        if not incoming.chunk_count % SYNC_CHUNKS:
-            await store.writer.sync()
-        return True
 
     def _stays_in_memory(self, transfer: SnapshotTransfer) -> bool:
         """Return whether to keep buffering the snapshot in memory, instead of writing its chunks to the engine.
@@ -203,6 +208,8 @@ class SnapshotReceiver:
             if transfer.slot.is_replaced:
                 return False
             self.transfer = transfer.stream = None
+            if transfer.loader is not None:
+                transfer.loader.close()
             if transfer.slot.partial is not None:
                 self._node.store.lifecycle.uninitialize(transfer.slot)
         return True

@@ -11,6 +11,7 @@ from txndb.cluster.policy import Policy
 from txndb.cluster.replicas.store import Store
 from txndb.cluster.wire.member_calls import MemberCalls
 from txndb.primitives.ids import NodeId
+from txndb.resources.pool import Pool
 from txndb.storage.versioned import VersionedEngine
 from txndb.txn.gateway import Gateway
 
@@ -22,6 +23,7 @@ class HoldingNode(Gateway, Protocol):
     options: NodeOptions
     engine: VersionedEngine
     member_calls: MemberCalls
+    pool: Pool
 
     @property
     def store(self) -> Store:

@@ -882,6 +882,18 @@ CANARIES: Final = (
     ),
     Canary("Z5", "running work holds no old versions", script="stories/Z5_running_work"),
     Canary(
+        "Z6",
+        "the versions in a snapshot's files do not count as changes",
+        scene=BANK.but("isolate", raft=TRUNCATING_RAFT, seconds=5.0, stresses=("pieces",)),
+        caught_by="promises of leaseholders",
+    ),
+    Canary(
+        "Z6-deletions",
+        "the store does not learn of the deletions in a snapshot's files",
+        scene=Scene("queue", "isolate", "transfer", raft=TRUNCATING_RAFT, seconds=8.0, stresses=("pieces",)),
+        caught_by="promises of leaseholders",
+    ),
+    Canary(
         "live-only",
         "a scan misses the rows that were deleted after its snapshot",
         scene=Scene("queue", "old_read"),

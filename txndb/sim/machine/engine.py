@@ -7,6 +7,7 @@ how many were synced, and applies them to its durable state only at a crash.
 Invariants:
 1. After a crash the engine holds exactly the first k batches written, for a random k with synced <= k <= written.
 2. `flush_memtables` syncs first (rule P3).
+3. An ingested file is durable at once. It is refused while any write among its keys is unflushed (rule Z6).
 """
 
 from __future__ import annotations
@@ -14,10 +15,11 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable, Iterator
 from random import Random
-from typing import Final
+from typing import Final, cast
 
 from txndb.errors import StoreError, UnavailableError
-from txndb.storage.engine import Cursor, Engine, WriteBatch
+from txndb.storage.engine import DELETE_RANGE, Cursor, Engine, SortedFile, WriteBatch
+from txndb.storage.memory import MemoryFile
 
 _COPY_PAIRS: Final = 4096
 _LAST: Final = b"\xff" * 64
@@ -86,6 +88,14 @@ class EngineStore:
     def record(self, batch: WriteBatch) -> None:
         self._batches.append(batch)
 
+    def record_ingested(self, batch: WriteBatch) -> None:
+        """Make the pairs of a file durable, ahead of the unsynced batches."""
+        self._apply(self._synced)
+        self._durable.write(batch)
+
+    def unsynced(self) -> list[WriteBatch]:
+        return self._batches[self._synced :]
+
     def mark_synced(self) -> None:
         self._synced = len(self._batches)
 
@@ -111,7 +121,9 @@ class CrashEngine:
         self._store = store
         self._engine = engine
         self._flush_bytes = flush_bytes
+        self._unflushed = store.unsynced()
         self._unflushed_bytes = 0
+        self._is_in_way_of_file = False
         self.dead = False
 
     def get(self, key: bytes) -> bytes | None:
@@ -132,8 +144,32 @@ class CrashEngine:
         copy.ops = list(batch.ops)
         copy.bytes = batch.bytes
         self._store.record(copy)
+        self._unflushed.append(copy)
         self._engine.write(batch)
         self._unflushed_bytes += batch.bytes
+
+    def new_file(self) -> MemoryFile:
+        return MemoryFile()
+
+    def ingest(self, files: list[SortedFile]) -> bool:
+        self._check()
+        batches = [cast(MemoryFile, file).batch for file in files]
+        self._is_in_way_of_file = any(
+            self._has_unflushed(batch.ops[0][1], batch.ops[-1][1]) for batch in batches
+        )
+        if self._is_in_way_of_file:
+            return False
+        for batch in batches:
+            self._store.record_ingested(batch)
+            self._engine.write(batch)
+        return True
+
+    def _has_unflushed(self, first: bytes, last: bytes) -> bool:
+        return any(
+            key <= last and (value > first if kind == DELETE_RANGE else key >= first)
+            for batch in self._unflushed
+            for kind, key, value in batch.ops
+        )
 
     def sync(self) -> None:
         self._check()
@@ -151,10 +187,12 @@ class CrashEngine:
 
     def flush_memtables(self) -> None:
         self.sync()
+        self._unflushed = []
         self._unflushed_bytes = 0
+        self._is_in_way_of_file = False
 
     def needs_flush(self) -> bool:
-        return self._unflushed_bytes >= self._flush_bytes
+        return self._unflushed_bytes >= self._flush_bytes or self._is_in_way_of_file
 
     def hurry_reclaiming(self) -> None:
         return

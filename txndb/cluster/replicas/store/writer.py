@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 from txndb.cluster.environment import Environment
 from txndb.cluster.replicas.store.disk_watch import WatchedIo
 from txndb.errors import TxndbError
-from txndb.storage.engine import WriteBatch
+from txndb.storage.engine import SortedFile, WriteBatch
 from txndb.storage.versioned import VersionedEngine
 
 
@@ -18,14 +19,23 @@ class EngineWriter:
         self._env = env
         self._engine_io = engine_io
         self.engine = engine
+        self.ingested_file_count = 0
 
-    def write(self, batch: WriteBatch) -> None:
-        """Write to the engine. A failure ends this node (P1); it is not reported as the answer to a request."""
-        try:
-            self.engine.write(batch)
-        except (OSError, TxndbError) as error:
-            self._env.fatal(error)
-            raise
+    def write(self, batch: WriteBatch, *, is_converted: bool = False) -> None:
+        """Write to the engine. A failure ends this node (P1); it is not reported as the answer to a request.
+
+        A batch `is_converted` if it comes from `txndb.storage.version_files`, and so has the form of the engine below.
+        """
+        with self._ending_node_on_failure():
+            (self.engine.physical if is_converted else self.engine).write(batch)
+
+    def ingest(self, files: list[SortedFile]) -> bool:
+        """Call `Engine.ingest`. A failure ends this node, as in `write`."""
+        with self._ending_node_on_failure():
+            is_ingested = self.engine.physical.ingest(files)
+        if is_ingested:
+            self.ingested_file_count += len(files)
+        return is_ingested
 
     async def sync(self) -> None:
         """Make the engine durable. A failure ends this node, as in `write`."""
@@ -36,8 +46,13 @@ class EngineWriter:
         await self._run(self.engine.flush_memtables)
 
     async def _run(self, call: Callable[[], None]) -> None:
-        try:
+        with self._ending_node_on_failure():
             await self._engine_io.run(call)
+
+    @contextmanager
+    def _ending_node_on_failure(self) -> Iterator[None]:
+        try:
+            yield
         except (OSError, TxndbError) as error:
             self._env.fatal(error)
             raise

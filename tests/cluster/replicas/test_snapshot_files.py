@@ -1,0 +1,139 @@
+"""A large Raft snapshot enters the engine as files, whatever happens between its steps (rule Z6)."""
+
+import errno
+from itertools import count
+
+import pytest
+
+from tests.support.breadth import only_in_gate
+from tests.support.cluster.lease_world import TABLES_RANGE
+from tests.support.cluster.placement_world import PlaceWorld
+from txndb.cluster.options import RaftOptions
+from txndb.cluster.replicas.loading import SnapshotLoader
+from txndb.encoding.keys import KEY_MAX, TABLES, data_span
+from txndb.sim.machine.engine import CrashEngine
+from txndb.sim.options import SHORT_LOGS
+from txndb.storage.memory import MemoryFile
+
+TABLES_SPAN = data_span(TABLES, KEY_MAX)
+STEPS = range(1, 18)
+"""The writes, syncs, flushes and ingestions of the snapshot, before it is installed."""
+
+
+@pytest.fixture(autouse=True)
+def small_files(monkeypatch):
+    monkeypatch.setattr("txndb.cluster.replicas.snapshots.CHUNK_BYTES", 1_000)
+    monkeypatch.setattr("txndb.cluster.replicas.receiving.GATHERED_BYTES_MAX", 0)
+    monkeypatch.setattr("txndb.storage.version_files.FILE_BYTES_MIN", 2_500)
+
+
+def lagging_world():
+    """Return a cluster whose node 3 is about to get a snapshot that replaces its rows."""
+    world = PlaceWorld(raft=RaftOptions(**SHORT_LOGS), node_dead_after=60_000_000)
+    world.isolate(3)
+    world.sql("INSERT INTO t VALUES (-1, 'gone')", "UPDATE t SET v = v || 'y' WHERE k % 4 = 0")
+    world.sql("DELETE FROM t WHERE k = -1")
+    world.wait(4)
+    world.rejoin(3)
+    return world
+
+
+def file_count(world):
+    return world.node(3).store.writer.ingested_file_count
+
+
+def after_step(monkeypatch, world, step, act):
+    """Call `act` once node 3's engine has made this many calls since the table's snapshot began to arrive."""
+    engine = world.node(3).engine.physical
+    slot = world.node(3).store.slots[TABLES_RANGE]
+    steps = count(1)
+    acted = []
+
+    def counting(call):
+        def counted(self, *arguments):
+            result = call(self, *arguments)
+            if self is engine and slot.partial is not None and next(steps) == step:
+                acted.append(world.loop.call_soon(act))
+            return result
+
+        return counted
+
+    for name in ("write", "sync", "flush_memtables", "ingest"):
+        monkeypatch.setattr(CrashEngine, name, counting(getattr(CrashEngine, name)))
+    world.until(lambda: acted, step_s=0.01)
+    world.wait(0.01)
+
+
+def test_snapshot_is_ingested_as_files():
+    world = lagging_world()
+    world.assert_consistent()
+    assert file_count(world) >= 3
+    assert not world.node(3).memory.bytes_by_kind["network buffers"]
+
+
+@pytest.mark.parametrize(
+    "step", only_in_gate((2, 7, 9), STEPS, reason="The gate crashes at three of the steps.")
+)
+def test_power_loss_after_any_step_leaves_no_rows_of_the_partial_snapshot(monkeypatch, step):
+    world = lagging_world()
+    old_versions = list(world.node(3).engine.iterate(*TABLES_SPAN))
+    after_step(monkeypatch, world, step, world.hosts[2].power_off)
+    world.isolate(3)
+    world.hosts[2].start()
+    world.until(lambda: world.hosts[2].core is not None and world.node(3).store.slots, step_s=0.01)
+    assert list(world.node(3).engine.iterate(*TABLES_SPAN)) in ([], old_versions)
+    world.rejoin(3)
+    world.until(lambda: world.hosts[2].ready)
+    world.assert_consistent()
+
+
+@pytest.mark.parametrize("step", only_in_gate((3, 8), STEPS, reason="The gate gives up at two of the steps."))
+def test_snapshot_that_is_discarded_after_any_step_writes_nothing_more(monkeypatch, step):
+    world = lagging_world()
+
+    def discard():
+        world.isolate(3)
+        world.node(3).placement.receiver._discard_transfer()
+
+    after_step(monkeypatch, world, step, discard)
+    world.wait(2)
+    assert not list(world.node(3).engine.physical.iterate(*TABLES_SPAN))
+    assert not list(world.node(3).engine.iterate(*TABLES_SPAN))
+    assert not world.node(3).memory.bytes_by_kind["network buffers"]
+    world.rejoin(3)
+    world.assert_consistent()
+
+
+def test_snapshot_is_written_in_batches_if_its_files_cannot_be_written(monkeypatch):
+    def fail(file, pairs):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(MemoryFile, "write", fail)
+    world = lagging_world()
+    world.assert_consistent()
+    assert not file_count(world) and world.log_lines_with("is written in batches")
+
+
+class Watcher:
+    start, end = TABLES_SPAN
+
+    def __init__(self):
+        self.keys = set()
+
+    def record(self, op):
+        self.keys.add(op[1])
+
+
+def test_watcher_that_appears_while_a_file_is_built_sees_all_versions(monkeypatch):
+    world = lagging_world()
+    engine = world.node(3).engine
+    watcher = Watcher()
+    install = SnapshotLoader._install
+
+    def watch_and_install(loader, built):
+        engine.dispatcher.set_watchers(watcher, [watcher], lambda: None)
+        return install(loader, built)
+
+    monkeypatch.setattr(SnapshotLoader, "_install", watch_and_install)
+    world.assert_consistent()
+    assert watcher.keys >= {key for key, _ in engine.iterate(*TABLES_SPAN)}
