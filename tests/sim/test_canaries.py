@@ -31,8 +31,7 @@ from txndb.sim.cli import command
 from txndb.sim.run import Request
 from txndb.sim.world import Report
 
-IN_GATE = """T2 T4 S1 G1 G8 append-unchecked stale-lease ack-before-persist L1 L2 P1 P6 M3 M4 K8 K11
-    A1 A2 A3 D11 U3 U4 I1-catalog S3 B2 Q4 Y4"""
+IN_GATE = "T2 S1 G1 G8 stale-lease ack-before-persist L1 L2 P1 M3 M4 K8 A1 D11 U4 I1-catalog B2 Q4 Z6"
 """The gate runs these canaries, and `make release-check` runs the others."""
 
 

@@ -82,12 +82,18 @@ def nodes(path: Path) -> tuple[ast.AST, ...]:
     return tuple(ast.walk(tree(path)))
 
 
+def statement_count(node: ast.AST) -> int:
+    """Count the statements in a node, including itself. Expressions contain none."""
+    children = (child for child in ast.iter_child_nodes(node) if not isinstance(child, ast.expr))
+    return isinstance(node, ast.stmt) + sum(map(statement_count, children))
+
+
 def test_no_function_exceeds_the_maximum_number_of_statements() -> None:
     long = []
     for path in modules():
         for node in nodes(path):
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-                statements = sum(isinstance(child, ast.stmt) for child in ast.walk(node)) - 1
+                statements = statement_count(node) - 1
                 if statements > FUNCTION_STATEMENTS_MAX:
                     long.append(f"{name(path)}:{node.lineno} {node.name} {statements}")
     assert long == []

@@ -9,6 +9,7 @@ from uuid import UUID
 
 import pytest
 
+from tests.support.breadth import only_in_gate
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.encoding.keys import (
     decode_group_prefix,
@@ -125,7 +126,9 @@ def test_a_key_in_a_group_names_its_table_and_its_span(bucket):
     assert list(index.spans) == sorted(index.spans)
 
 
-@pytest.mark.parametrize("key", KEYS)
+@pytest.mark.parametrize(
+    "key", only_in_gate(KEYS.keys() - {"uuid"}, KEYS, reason="The gate has a plain and a collated key.")
+)
 def test_colocated_tables_give_the_same_results_as_plain_ones(key):
     function = f"CREATE FUNCTION k(i int) RETURNS {key.split()[0]} IMMUTABLE RETURN {KEYS[key]};"
     places = ("TABLESPACE pg_default", "TABLESPACE g")
