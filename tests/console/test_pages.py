@@ -287,3 +287,15 @@ def test_sessions_page_shows_waits_for_metadata_locks_in_both_directions():
         blocker.do("COMMIT")
         assert waiter.outcome() != WAITS
     assert "No session is waiting for a lock." in world.text("sessions")
+
+
+def test_sessions_page_shows_how_far_an_index_build_is():
+    world = ConsoleWorld()
+    assert "No COPY, concurrent index build or backup is running." in world.text("sessions")
+    slow = "BEGIN PERFORM pg_sleep(0.1); RETURN true; END"
+    world.at(1, f"CREATE FUNCTION slow(int) RETURNS bool IMMUTABLE LANGUAGE plpgsql AS '{slow}'")
+    building = world.start(world.connect(2).execute("CREATE INDEX CONCURRENTLY ON t (slow(k))"))
+    world.until(
+        lambda: re.search(r"CONCURRENTLY.* \| \d+ of about \d+ rows", world.text("sessions")), step_s=0.5
+    )
+    world.finish(building)

@@ -284,3 +284,28 @@ def test_readers_of_a_reference_table_see_its_copy_and_its_changes(pair):
     ):
         pair.pub(change)
         pair.assert_same("t")
+
+
+@pytest.mark.parametrize("has_trigger", [False, True], ids=["staged", "in one transaction"])
+def test_z5_first_copy_outlasts_the_history(has_trigger, monkeypatch):
+    monkeypatch.setattr(table_copy, "TRANSACTION_ROWS", 1)
+    with SimulatedCluster(nodes=1, limits={"versions": "20s"}) as world:
+        pair = Pair(world)
+        pair.pub("CREATE TABLE t (k int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 0), (2, 0), (3, 0)")
+        pair.pub("CREATE PUBLICATION p FOR ALL TABLES")
+        pair.sub("CREATE FUNCTION slow(int) RETURNS bool RETURN pg_sleep(30) IS NOT NULL")
+        pair.sub("CREATE TABLE t (k int PRIMARY KEY, v int CHECK (slow(k)))")
+        if has_trigger:
+            pair.sub(
+                """CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
+                CREATE TRIGGER r BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION f();
+                ALTER TABLE t ENABLE ALWAYS TRIGGER r"""
+            )
+        pair.sub(CREATE)
+        world.wait(5)
+        pair.pub("DELETE FROM t WHERE k = 3")
+        world.wait(75)
+        assert pair.status("state") != ("streaming",)
+        pair.until("state = 'streaming'", step_s=1)
+        pair.assert_same("t")
+        assert pair.sub("SELECT sync_error_count FROM pg_stat_subscription_stats") == [(0,)]

@@ -74,7 +74,27 @@ def test_z5_nearly_full_disk_of_another_node_ends_the_hold(world, monkeypatch):
 
 def test_z5_index_build_ingests_its_entries_after_the_history_has_passed(world, monkeypatch):
     monkeypatch.setattr(backfill, "BUFFERED_ROWS_MAX", 1)
-    slow = f"BEGIN PERFORM pg_sleep({0.55 * TTL_S}); RETURN x; END"
-    world.at(1, f"CREATE FUNCTION slow(x int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ {slow} $$")
+    create_slow_function(world)
     world.at(2, "CREATE INDEX ON t (slow(k))")
     assert world.at(1, "SELECT count(*) FROM pg_index WHERE indrelid = 't'::regclass") == [(2,)]
+
+
+def create_slow_function(world):
+    """Create a function that takes longer than the history for the three rows together."""
+    slow = f"BEGIN PERFORM pg_sleep({0.55 * TTL_S}); RETURN x; END"
+    world.at(1, f"CREATE FUNCTION slow(x int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ {slow} $$")
+
+
+def test_z5_rewrite_of_a_table_outlasts_the_history(world, monkeypatch):
+    monkeypatch.setattr(backfill, "BUFFERED_ROWS_MAX", 1)
+    create_slow_function(world)
+    world.at(2, "ALTER TABLE t ALTER v TYPE bigint USING slow(k)")
+    assert world.at(1, "TABLE t") == [(1, 1), (2, 2), (3, 3)]
+
+
+def test_z5_inspect_outlasts_the_history(world):
+    create_slow_function(world)
+    world.at(1, "CREATE INDEX ON t (slow(k))", "CREATE INDEX ON t (v)")
+    began_us = world.loop.now_us
+    assert world.at(2, "INSPECT TABLE t") == []
+    assert world.loop.now_us - began_us > 1.5 * SHORT_VERSIONS_US
