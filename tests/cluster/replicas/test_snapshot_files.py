@@ -39,7 +39,7 @@ def lagging_world():
 
 
 def file_count(world):
-    return world.node(3).store.writer.ingested_file_count
+    return world.node(3).placement.receiver.ingested_file_count
 
 
 def after_step(monkeypatch, world, step, act):
@@ -137,3 +137,11 @@ def test_watcher_that_appears_while_a_file_is_built_sees_all_versions(monkeypatc
     monkeypatch.setattr(SnapshotLoader, "_install", watch_and_install)
     world.assert_consistent()
     assert watcher.keys >= {key for key, _ in engine.iterate(*TABLES_SPAN)}
+
+
+def test_node_that_has_not_joined_yet_counts_no_files():
+    world = PlaceWorld(1, spare=1)
+    world.isolate(2)
+    world.hosts[1].start()
+    world.until(lambda: world.hosts[1].core is not None)
+    assert world.node(2).placement.metrics()["txndb_snapshot_files_total"] == 0

@@ -216,7 +216,7 @@ class Placement:
             "txndb_range_merges_total": self.merger.merged_count,
             "txndb_snapshot_sent_bytes_total": self.sender.sent_bytes,
             "txndb_snapshots_resumed_total": self.sender.resumed_count,
-            "txndb_snapshot_files_total": self._node.store.writer.ingested_file_count,
+            "txndb_snapshot_files_total": self.receiver.ingested_file_count,
             "txndb_consistency_checks_total": self.consistency.checked_count,
             "txndb_consistency_differences_total": self.consistency.differing_count,
             "txndb_replicas_quarantined_total": self.consistency.quarantined_count,

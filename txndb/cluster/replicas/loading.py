@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_left
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
@@ -47,7 +48,10 @@ class _Abandoned(Exception):
 class SnapshotLoader:
     """Loads one snapshot into the empty span that its replica has claimed."""
 
-    def __init__(self, node: HoldingNode, slot: Slot, descriptor: RangeDescriptor) -> None:
+    def __init__(
+        self, node: HoldingNode, slot: Slot, descriptor: RangeDescriptor, count_files: Callable[[int], None]
+    ) -> None:
+        self._count_files = count_files
         self._node = node
         self._engine = node.engine
         self._writer = node.store.writer
@@ -189,6 +193,7 @@ class SnapshotLoader:
             if not self._engine.can_ingest(*self._span):
                 return False
             if not built.files or self._writer.ingest(built.files):
+                self._count_files(len(built.files))
                 return True
             await asyncio.sleep(FLUSH_POLL_S)  # The engine has asked for a flush of its memtable.
         self._require_wanted()

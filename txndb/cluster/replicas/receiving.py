@@ -49,6 +49,7 @@ class SnapshotReceiver:
         self._node = node
         self._replica_gc = replica_gc
         self.transfer: SnapshotTransfer | None = None
+        self.ingested_file_count = 0
         node.member_calls.answer(POSITION, SnapshotHeader, self._report_position)
 
     async def receive(self, header: bytes, chunks: AsyncIterator[bytes]) -> bytes:
@@ -86,6 +87,9 @@ class SnapshotReceiver:
         """Discard a partial snapshot that has been idle for too long. Called about once a second."""
         if self.transfer is not None and self._now_us() - self.transfer.heard_us > PARTIAL_TTL_US:
             self._discard_transfer()
+
+    def _count_files(self, count: int) -> None:
+        self.ingested_file_count += count
 
     def _now_us(self) -> int:
         return self._node.env.time.monotonic_us()
@@ -171,7 +175,9 @@ class SnapshotReceiver:
                 slot, incoming.descriptor
             )
         if wanted:
-            transfer.loader = transfer.loader or SnapshotLoader(self._node, slot, incoming.descriptor)
+            transfer.loader = transfer.loader or SnapshotLoader(
+                self._node, slot, incoming.descriptor, self._count_files
+            )
             pairs = incoming.pairs
             incoming.pairs = []
             incoming.in_place = True

@@ -19,7 +19,6 @@ class EngineWriter:
         self._env = env
         self._engine_io = engine_io
         self.engine = engine
-        self.ingested_file_count = 0
 
     def write(self, batch: WriteBatch, *, is_converted: bool = False) -> None:
         """Write to the engine. A failure ends this node (P1); it is not reported as the answer to a request.
@@ -32,10 +31,7 @@ class EngineWriter:
     def ingest(self, files: list[SortedFile]) -> bool:
         """Call `Engine.ingest`. A failure ends this node, as in `write`."""
         with self._ending_node_on_failure():
-            is_ingested = self.engine.physical.ingest(files)
-        if is_ingested:
-            self.ingested_file_count += len(files)
-        return is_ingested
+            return self.engine.physical.ingest(files)
 
     async def sync(self) -> None:
         """Make the engine durable. A failure ends this node, as in `write`."""
