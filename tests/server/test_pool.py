@@ -127,3 +127,14 @@ def test_worker_ends_with_its_node():
         [sys.executable, "-c", KILLED_NODE], capture_output=True, timeout=60, cwd=Path(__file__).parents[2]
     )
     assert (done.returncode, done.stderr) == (-signal.SIGKILL, b"") and int(done.stdout)
+
+
+def test_task_of_a_stopped_worker_is_repeated_once_the_worker_is_gone(monkeypatch):
+    async def work(pool, memory):
+        pid = await pool.run(os.getpid)
+        os.kill(pid, signal.SIGSTOP)
+        monkeypatch.setattr(core, "ANSWER_S", 0.01)
+        async with asyncio.timeout(30):
+            assert not await pool.run(partial(is_running, pid))
+
+    assert "no answer" in with_pool(work)[0]

@@ -1,7 +1,7 @@
 """Starts worker processes when tasks need them, and ends them when they are idle (rule Z7).
 
 Invariant: a task has the same result or error wherever it runs. It runs in a thread of the node if no worker can be
-started, if two workers have died on it, or if it has raised an error in a worker.
+started, if two workers have died or hung on it, or if it has raised an error in a worker.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ T = TypeVar("T")
 WORKER_BYTES: Final = 128 * 1024 * 1024
 """The memory of a worker with its task."""
 IDLE_S = 10.0
+ANSWER_S = 60.0
+"""A worker that takes longer for a task is killed. Tasks take a few seconds at most."""
 ATTEMPTS: Final = 2
 
 
@@ -47,10 +49,14 @@ class ProcessPool:
     async def _ask_a_worker(self, task: Callable[[], object]) -> bytearray | None:
         for _ in range(ATTEMPTS):
             try:
-                worker = self._take_idle() or await self._start()
-                return None if worker is None else await self._exchange(worker, task)
+                async with asyncio.timeout(ANSWER_S):
+                    worker = self._take_idle() or await self._start()
+                    return None if worker is None else await self._exchange(worker, task)
             except OSError as error:
-                self._event(f"a worker process has failed, and its task is repeated: {error}")
+                reason = str(error) or "no answer"
+                self._event(f"a worker process has failed, and its task is repeated: {reason}")
+                if self._ending:
+                    await asyncio.wait(self._ending)  # Until it is gone, it may write to the task's files.
         return None
 
     def _take_idle(self) -> WorkerProcess | None:
