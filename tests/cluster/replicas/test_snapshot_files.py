@@ -1,5 +1,6 @@
 """A large Raft snapshot enters the engine as files, whatever happens between its steps (rule Z6)."""
 
+import asyncio
 import errno
 from itertools import count
 
@@ -10,7 +11,9 @@ from tests.support.cluster.lease_world import TABLES_RANGE
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.replicas.loading import SnapshotLoader
+from txndb.cluster.replicas.receiving import IDLE_US
 from txndb.encoding.keys import KEY_MAX, TABLES, data_span
+from txndb.ranges import api
 from txndb.sim.machine.engine import CrashEngine
 from txndb.sim.options import SHORT_LOGS
 from txndb.storage.memory import MemoryFile
@@ -145,3 +148,24 @@ def test_node_that_has_not_joined_yet_counts_no_files():
     world.hosts[1].start()
     world.until(lambda: world.hosts[1].core is not None)
     assert world.node(2).placement.metrics()["txndb_snapshot_files_total"] == 0
+
+
+def test_snapshots_from_two_leaders_do_not_displace_each_other_while_their_files_are_built(monkeypatch):
+    monkeypatch.setattr("txndb.storage.version_files.FILE_BYTES_MIN", 4_000)
+    world = PlaceWorld(ranges=2, raft=RaftOptions(**SHORT_LOGS), node_dead_after=600_000_000, rebalance=False)
+    sender = world.node(1).sender
+    start = world.ranges()[-1].start
+    world.run(sender.send(start, api.TransferLease(key=start, target=2), sender.deadline_us()))
+    world.isolate(3)
+    for _ in range(2):
+        world.sql("UPDATE t SET v = v || 'y' WHERE k % 10 = 0")
+    world.wait(4)
+
+    async def run_slowly(task):
+        await asyncio.sleep(IDLE_US / 1e6 + 2)
+        return task()
+
+    monkeypatch.setattr(world.node(3).pool, "run", run_slowly)
+    world.rejoin(3)
+    world.assert_consistent()
+    assert file_count(world) >= 2

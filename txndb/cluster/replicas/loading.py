@@ -90,6 +90,10 @@ class SnapshotLoader:
         self._reservation.close()
 
     @property
+    def is_storing(self) -> bool:
+        return self._storing is not None
+
+    @property
     def _is_wanted(self) -> bool:
         return not self._is_closed and not self._slot.gone and self._slot.partial == self._descriptor
 

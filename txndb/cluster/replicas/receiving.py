@@ -85,7 +85,12 @@ class SnapshotReceiver:
 
     def on_time(self) -> None:
         """Discard a partial snapshot that has been idle for too long. Called about once a second."""
-        if self.transfer is not None and self._now_us() - self.transfer.heard_us > PARTIAL_TTL_US:
+        transfer = self.transfer
+        if transfer is None:
+            return
+        if transfer.loader is not None and transfer.loader.is_storing:
+            transfer.heard_us = self._now_us()  # It is not idle: its stream waits for this node.
+        elif self._now_us() - transfer.heard_us > PARTIAL_TTL_US:
             self._discard_transfer()
 
     def _count_files(self, count: int) -> None:
