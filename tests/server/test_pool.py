@@ -53,6 +53,7 @@ def test_worker_is_reused_counts_towards_the_budget_and_ends_when_idle(monkeypat
     async def work(pool, memory):
         with socket.socket() as client:
             client.set_inheritable(True)
+            assert pool.has_workers()
             pid = await pool.run(os.getpid)
             with pytest.raises(ValueError, match="invalid literal"):
                 await pool.run(partial(int, "x"))
@@ -94,7 +95,7 @@ def test_canceled_task_ends_its_worker_and_does_not_answer_the_next_one():
 @pytest.mark.parametrize("options", [{"worker_processes": 0}, {"working_bytes": WORKER_BYTES}])
 def test_tasks_run_in_the_node_if_workers_are_turned_off_or_lack_memory(options):
     async def work(pool, memory):
-        assert await pool.run(os.getpid) == os.getpid()
+        assert not pool.has_workers() and await pool.run(os.getpid) == os.getpid()
 
     assert not with_pool(work, **options)
 

@@ -15,5 +15,18 @@ class Pool(Protocol):
     change its arguments.
     """
 
+    def has_workers(self) -> bool:
+        """Return whether the next task can expect to run outside the node's process, where blocking does no harm."""
+
     def run(self, task: Callable[[], T], /) -> Awaitable[T]:
         """Return the task's result, or raise its error."""
+
+
+class InlinePool:
+    """A `Pool` that calls its tasks in place, for embedded databases."""
+
+    def has_workers(self) -> bool:
+        return False
+
+    async def run(self, task: Callable[[], T]) -> T:
+        return task()

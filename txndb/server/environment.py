@@ -24,7 +24,7 @@ from txndb.cluster.environment import IoExecutor, Rand, Transport
 from txndb.errors import CorruptionError, InternalError, StoreError
 from txndb.memory.budget import MemoryBudget, MemoryPlan, Scratch
 from txndb.resources.limits import NodeLimits
-from txndb.resources.pool import Pool
+from txndb.resources.pool import InlinePool, Pool
 from txndb.server.disk.datadir import DataDir
 from txndb.server.disk.io import InlineIo, ThreadIo
 from txndb.server.disk.locations import open_location
@@ -173,7 +173,7 @@ class RealEnvironment:
 
     def open_pool(self, memory: MemoryBudget) -> Pool:
         if not self._starts_processes:
-            return InlineIo()
+            return InlinePool()
         self._pool = ProcessPool(memory, self.event)
         return self._pool
 

@@ -117,6 +117,21 @@ def test_snapshot_is_written_in_batches_if_its_files_cannot_be_written(monkeypat
     assert not file_count(world) and world.log_lines_with("is written in batches")
 
 
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("txndb.sim.machine.iosim.SimPool.has_workers", lambda pool: False),
+        ("txndb.cluster.replicas.loading.BLOCK_BYTES_MAX", 100),
+    ],
+    ids=["no worker", "huge values"],
+)
+def test_no_file_is_built_if_that_could_block_the_node_or_overfill_a_worker(monkeypatch, name, value):
+    monkeypatch.setattr(name, value)
+    world = lagging_world()
+    world.assert_consistent()
+    assert not file_count(world)
+
+
 class Watcher:
     start, end = TABLES_SPAN
 

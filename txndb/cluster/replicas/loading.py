@@ -30,6 +30,8 @@ from txndb.storage.version_files import VersionFiles, decode_pairs, encode_pairs
 
 SYNC_BYTES: Final = 4 * 1024 * 1024
 """The engine is synced in its worker after batches of this size. Otherwise one large sync would block the loop."""
+BLOCK_BYTES_MAX = 8 * 1024 * 1024
+"""A piece with a larger value is written in batches, because a worker would hold several copies of it."""
 FLUSH_POLL_S: Final = 0.02
 FLUSH_POLLS_MAX: Final = 500
 
@@ -117,10 +119,14 @@ class SnapshotLoader:
             await asyncio.wait([self._storing])
         return False
 
+    def _can_make_files(self) -> bool:
+        """RocksDB's binding holds the interpreter's lock while it writes a file, so only a worker may do that (A1)."""
+        return self._engine.can_ingest(*self._span) and self._node.pool.has_workers()
+
     def _next_piece(self, *, is_complete: bool) -> list[_Block]:
         """Return the blocks that should be stored now. Enough stay behind that the last piece makes a file too."""
         file_bytes = version_files.FILE_BYTES_MIN
-        if is_complete or not self._engine.can_ingest(*self._span) or not self._node.memory.has_room_for(0):
+        if is_complete or not self._can_make_files() or not self._node.memory.has_room_for(0):
             return list(self._blocks)
         piece: list[_Block] = []
         if self._waiting_bytes >= file_bytes * 11 // 4:
@@ -169,7 +175,7 @@ class SnapshotLoader:
 
     async def _ingest(self, blocks: list[bytes]) -> bool:
         """Store a piece as files. Return False if it must be written in batches instead."""
-        if not self._engine.can_ingest(*self._span):
+        if not self._can_make_files() or max(map(len, blocks)) > BLOCK_BYTES_MAX:
             return False
         files = [self._engine.new_file(), self._engine.new_file()]
         try:

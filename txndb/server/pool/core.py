@@ -17,7 +17,7 @@ from txndb.server.pool.process import WorkerProcess
 from txndb.server.pool.protocol import code_identity
 
 T = TypeVar("T")
-WORKER_BYTES: Final = 128 * 1024 * 1024
+WORKER_BYTES: Final = 192 * 1024 * 1024
 """The memory of a worker with its task."""
 IDLE_S = 10.0
 ANSWER_S = 60.0
@@ -38,6 +38,12 @@ class ProcessPool:
         self.workers: set[WorkerProcess] = set()
         self._idle: dict[WorkerProcess, asyncio.TimerHandle] = {}
         self._ending: set[asyncio.Task[None]] = set()
+
+    def has_workers(self) -> bool:
+        return bool(self.workers) or self._can_start()
+
+    def _can_start(self) -> bool:
+        return self._may_start and self._memory.has_room_for(WORKER_BYTES)
 
     async def run(self, task: Callable[[], T]) -> T:
         async with self._places:
@@ -67,7 +73,7 @@ class ProcessPool:
         return worker
 
     async def _start(self) -> WorkerProcess | None:
-        if not self._may_start or not self._memory.has_room_for(WORKER_BYTES):
+        if not self._can_start():
             return None
         worker = WorkerProcess()
         self.workers.add(worker)

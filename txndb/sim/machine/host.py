@@ -34,7 +34,7 @@ from txndb.sim.machine.bucket import Bucket
 from txndb.sim.machine.clocks import ClockOptions, SimClock
 from txndb.sim.machine.disk import PowerLostError, SimDisk
 from txndb.sim.machine.engine import EngineStore
-from txndb.sim.machine.iosim import IoOptions, SimIo
+from txndb.sim.machine.iosim import IoOptions, SimIo, SimPool
 from txndb.sim.machine.loop import Incarnation, ProcessEnded, VirtualLoop, settle
 from txndb.sim.machine.network import Network, SimTransport
 from txndb.sim.machine.rot import is_found_at_open
@@ -247,7 +247,7 @@ class SimEnvironment:
 
     def open_pool(self, memory: MemoryBudget) -> Pool:
         rng = derive(self.host.shared.seed, "pool", self.host.machine, self.host.boots)
-        return SimIo(self.incarnation, rng, WORKER_TIMES)
+        return SimPool(self.incarnation, rng, WORKER_TIMES)
 
     def open_worker(self, name: str) -> IoExecutor:
         return SimIo(self.incarnation, Random(self.rand.randrange(1 << 32)), WORKER_TIMES)

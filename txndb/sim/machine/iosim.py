@@ -103,6 +103,13 @@ class SimIo:
         self._loop.call_at_us(done_us, _finish, future, result, context=context)
 
 
+class SimPool(SimIo):
+    """A `txndb.resources.pool.Pool` with one simulated worker."""
+
+    def has_workers(self) -> bool:
+        return True
+
+
 def _finish(future: asyncio.Future[T], result: T) -> None:
     if not future.done():
         future.set_result(result)
