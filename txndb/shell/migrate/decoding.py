@@ -9,10 +9,8 @@ from txndb.shell.migrate.database import qualified_name, quote_identifier
 from txndb.shell.migrate.errors import MigrationError
 
 _NAME: Final = r'(?:(?:"[^"]*")+|[^\s".,:\[]+)'
-_TABLE: Final = re.compile(rf"({_NAME})\.({_NAME})")
-_HEAD: Final = re.compile(
-    rf"table ({_NAME}\.{_NAME}(?:, {_NAME}\.{_NAME})*): (INSERT|UPDATE|DELETE|TRUNCATE):"
-)
+_TABLE: Final = re.compile(rf"(?:^table|,) ({_NAME})\.({_NAME})")
+_ACTION: Final = re.compile(r": (?:INSERT|UPDATE|DELETE|TRUNCATE):")
 _PART: Final = re.compile(
     rf""" (?:old-key:|new-tuple:|({_NAME})\[(?:"[^"]*"|[^"])+?\]:(B?(?:'[^']*')+|[^\s']+))"""
 )
@@ -30,14 +28,15 @@ class Change(NamedTuple):
 
 
 def parse_change(line: str) -> Change:
-    head = _HEAD.match(line)
-    if head is None:
+    tables: list[str] = []
+    position = 0
+    while table := _TABLE.match(line, position):
+        tables.append(qualified_name(_unquoted(table[1], '"'), _unquoted(table[2], '"')))
+        position = table.end()
+    action = _ACTION.match(line, position)
+    if not tables or action is None:
         raise MigrationError("a replication slot has described a change in an unknown format")
-    tables = [
-        qualified_name(_unquoted(schema, '"'), _unquoted(name, '"'))
-        for schema, name in _TABLE.findall(head[1])
-    ]
-    return Change(tables, _rows(line, head.end()))
+    return Change(tables, _rows(line, action.end()))
 
 
 def _rows(line: str, position: int) -> list[Cells]:
