@@ -127,9 +127,10 @@ def test_portal_that_sees_later_writes_of_its_transaction_is_detected(
     async def skip_materialize(portals: object, block: object) -> None:
         """Inject a bug: do not buffer the remaining rows of partly fetched portals."""
 
-    assert _violation("append", seed=31) == ""
+    monkeypatch.setattr("txndb.sim.messages._LOOKS_SHARE", 1.0)
+    assert _violation("append") == ""
     monkeypatch.setattr("txndb.sql.session.queries.portal_registry.OpenQueries.materialize", skip_materialize)
-    assert "LookError: a portal over SELECT" in _violation("append", seed=31)
+    assert any("LookError: a portal over SELECT" in _violation("append", seed) for seed in range(1, 21))
 
 
 @pytest.mark.breadth(reason="It tests a checker of the simulator, which few changes concern.")

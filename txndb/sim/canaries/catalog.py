@@ -948,7 +948,7 @@ CANARIES: Final = (
     Canary(
         "snapshot-over",
         "a snapshot is installed without clearing the replica's old data",
-        scene=BANK.but("isolate", raft=TRUNCATING_RAFT, seconds=5.0),
+        scene=BANK.but("isolate", "split", raft=TRUNCATING_RAFT, seconds=8.0, fault_lasts_us=5_000_000),
         caught_by="replica comparison",
     ),
     Canary(
