@@ -49,6 +49,7 @@ from txndb.ranges.locks import LockEntry
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, Applied, Effect, bootstrap_batch
 from txndb.resources.limits import PAGE_CACHE_BYTES_MIN
+from txndb.resources.pool import InlinePool
 from txndb.server.disk.memory import FREE_BYTES, MemoryDisk
 from txndb.sim.machine.loop import VirtualLoop
 from txndb.storage.disk import Disk
@@ -337,6 +338,9 @@ class StoreWorld:
 
     def open_scratch(self) -> Scratch:
         return MemoryScratch()
+
+    def open_pool(self, memory) -> InlinePool:
+        return InlinePool()
 
     def open_engine(self) -> VersionedEngine:
         return self.engine
