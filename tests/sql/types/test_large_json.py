@@ -52,6 +52,27 @@ def test_incremental_json_parsing_gives_the_same_results_for_any_chunk_size(
     cases = [(function, _document(rng)) for function in functions for _ in range(300)]
     expected = [_outcome(*case) for case in cases]
     monkeypatch.setattr(scanning, "WINDOW_LENGTH", window)
+    monkeypatch.setattr(text, "WINDOW_LENGTH", window)
     monkeypatch.setattr(text, "CACHED_CHARACTERS_MAX", 0)
     monkeypatch.setattr(text, "LOADED_AT_ONCE_MAX", 0)
     assert [_outcome(*case) for case in cases] == expected
+
+
+def test_small_documents_are_converted_in_c_with_the_same_results(monkeypatch):
+    rng = Random(2)
+    odd = (
+        "-0",
+        "-0.0",
+        "1E+2",
+        "1e400",
+        "1e-30",
+        "9" * 4400,
+        r'"\u0000"',
+        r'"\ud800"',
+        r'"\ud83d\ude00\u001f\u007f\/"',
+    )
+    documents = [_document(rng).replace("-12", rng.choice(odd)) for _ in range(1500)]
+    documents.append('"' + "".join(f"\\u{code:04x}" for code in range(1, 300)) + '"')
+    fast = [_outcome(text.canonical, document) for document in documents]
+    monkeypatch.setattr(text, "_canonical_if_small", lambda document: None)
+    assert fast == [_outcome(text.canonical, document) for document in documents]

@@ -26,9 +26,15 @@ def _constant(word: str) -> NoReturn:
     raise ValueError(word)
 
 
-def decoder(parse_float: Callable[[str], Any], parse_int: Callable[[str], Any]) -> json.JSONDecoder:
+def decoder(
+    parse_float: Callable[[str], Any],
+    parse_int: Callable[[str], Any],
+    object_hook: Callable[[dict[str, Any]], Any] | None = None,
+) -> json.JSONDecoder:
     """Return a decoder that accepts only standard JSON."""
-    return json.JSONDecoder(parse_constant=_constant, parse_float=parse_float, parse_int=parse_int)
+    return json.JSONDecoder(
+        parse_constant=_constant, parse_float=parse_float, parse_int=parse_int, object_hook=object_hook
+    )
 
 
 validate: Final[Scanner] = decoder(str, str).raw_decode

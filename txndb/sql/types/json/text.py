@@ -49,6 +49,10 @@ STRING_CHARACTERS_MAX: Final = 64 * 1024 * 1024
 """The limit on the length of a string with its escapes, which is parsed in one step."""
 LOADED_AT_ONCE_MAX: Final = 1024 * 1024
 """`load` parses a text of up to this length in one call."""
+SMALL_DEPTH: Final = 128
+"""A text with at most this many arrays and objects cannot exhaust the stack."""
+KEY_ORDERS_CACHED: Final = 256
+KEYS_LENGTH_CACHED: Final = 1024
 _MARK_BYTES: Final = {",": 40, "{": 200, "[": 80, '"': 25}
 """The memory that `load` needs for each of these characters."""
 
@@ -95,7 +99,7 @@ def canonical(text: str) -> str:
         pause(len(text) // 32)
         if len(text) > LOADED_AT_ONCE_MAX:
             check_room(2 * getsizeof(text))
-        made = dump(scan_whole(text, _read, _canonical_container))
+        made = _canonical_if_small(text) or dump(scan_whole(text, _read, _canonical_container))
         if "\\" in text:
             _check_escapes(text, made)
     except ValueError:
@@ -103,6 +107,48 @@ def canonical(text: str) -> str:
     except RecursionError:
         raise sql_error(SqlState.STATEMENT_TOO_COMPLEX, "stack depth limit exceeded") from None
     return made
+
+
+def _canonical_if_small(text: str) -> str | None:
+    """Convert a text in C, which is twice as fast as `dump`. Return None if it needs the checks of `dump`."""
+    if len(text) > WINDOW_LENGTH or (len(text) > 2 * SMALL_DEPTH and _count_containers(text) > SMALL_DEPTH):
+        return None
+    try:
+        compact = msgspec.json.encode(scan_whole(text, _read_ordered, _read_ordered))
+    except (OverflowError, UnicodeEncodeError):
+        return None
+    return msgspec.json.format(compact, indent=0).decode()
+
+
+def _count_containers(text: str) -> int:
+    return (text.count("[") if "[" in text else 0) + text.count("{")
+
+
+def _in_key_order(members: dict[str, Any]) -> dict[str, Any]:
+    keys = tuple(members)
+    ordered = _key_orders.get(keys)
+    if ordered is None:
+        ordered = sorted(keys, key=_key_order)
+        if len(_key_orders) >= KEY_ORDERS_CACHED:
+            _key_orders.clear()
+        if len(keys) <= FEW_PARTS and sum(map(len, keys)) <= KEYS_LENGTH_CACHED:
+            _key_orders[keys] = ordered
+    return {key: members[key] for key in ordered}
+
+
+def _printed_number(digits: str) -> msgspec.Raw:
+    printed = format_numeric(parse_numeric(digits))
+    if len(printed) > 8 * len(digits):
+        raise OverflowError("exponents may make a short text very long")
+    return msgspec.Raw(printed)
+
+
+_key_orders: Final[dict[tuple[str, ...], list[str]]] = {}
+_read_ordered: Final = decoder(
+    _printed_number,
+    lambda digits: int(digits) if len(digits) < 19 else _printed_number(digits),
+    _in_key_order,
+).raw_decode
 
 
 class _Canonical(NamedTuple):
