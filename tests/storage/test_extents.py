@@ -181,6 +181,18 @@ def test_z4_loaded_rows_are_never_read_for_their_size_or_for_garbage(loaded):
     assert loaded.extents.measured_bytes(*ALL) == sum(len(key + value) for key, value in loaded.iterate(*ALL))
 
 
+def test_z4_load_before_another_table_is_not_read_for_its_size_either(loaded):
+    value = b"v" * (extents.EXTENT_BYTES // 50)
+    for first in range(0, 1_000, 25):
+        write(loaded, [b"a" + key for key in row_keys(range(first, first + 25))], 20, value)
+    loaded.physical.pair_count = 0
+    measure(loaded, extents.EXTENT_BYTES, (DATA, DATA_END))
+    assert loaded.physical.pair_count < 200
+    assert loaded.extents.measured_bytes(DATA, DATA_END) == sum(
+        len(key + value) for key, value in loaded.iterate(*ALL)
+    )
+
+
 def test_z4_collecting_a_few_versions_reads_at_most_their_extents_and_only_once(loaded):
     write(loaded, row_keys([70, 1_500]), 30, b"new")
     loaded.extents.within(*ALL)

@@ -35,6 +35,8 @@ LISTED_BYTES_MAX = 8 * 1024 * 1024
 """The memory for the recent changes of all extents."""
 UNSAVED_SHARE: Final = 8
 """An extent's record is also written when its size has grown by one part in this many."""
+BULK_SHARE: Final = 64
+"""Adjacent new keys that take one part in this many of an extent are a sign of a load."""
 
 _DATA_END: Final = prefix_end(DATA)
 _PREFIX: Final = store_key(b"extent")
@@ -189,19 +191,30 @@ class ExtentMap:
             self.unsaved[extent.start] = extent
 
     def _divide_if_appending(self, extent: Extent, keys: list[bytes], sizes: list[int], first: int) -> None:
-        """Begin a new extent at the key that finds this one full, if nothing is stored from there on.
+        """Begin a new extent at the key that finds this one full, if the batch appends from there on.
 
         The keys from `first` on are about to be written. A load in key order therefore needs no scans.
         """
         size_bytes = extent.summary.size_bytes
-        for position in range(first, bisect_left(keys, extent.end, first)):
+        end = bisect_left(keys, extent.end, first)
+        for position in range(first, end):
             if size_bytes >= extent.probe_at_bytes:
                 extent.probe_at_bytes = size_bytes + EXTENT_BYTES // UNSAVED_SHARE
-                cut = start_of_versions(keys[position])
-                if cut > extent.start and next(self._versions.iterate(cut, extent.end), None) is None:
-                    self._insert_after(extent, Extent(cut, extent.end, Summary()))
+                self._divide_at_gap(extent, keys[position:end], sum(sizes[position:end]))
                 return
             size_bytes += sizes[position]
+
+    def _divide_at_gap(self, extent: Extent, keys: list[bytes], size_bytes: int) -> None:
+        """Give new keys an extent of their own, unless versions are stored among them."""
+        cut = start_of_versions(keys[0])
+        if cut <= extent.start:
+            return
+        if following := next(self._versions.iterate(cut, extent.end), None):
+            gap_end = start_of_versions(following[0])
+            if gap_end <= keys[-1] or size_bytes < EXTENT_BYTES // BULK_SHARE:
+                return
+            self.divide(gap_end)  # These are the rows of the next table.
+        self._insert_after(extent, Extent(cut, extent.end, Summary()))
 
     def _shorten_lists(self) -> None:
         """Halve the longer lists of recent changes, so that a bulk load does not cause scans of other tables."""
