@@ -4,6 +4,8 @@ In these tests, a node's claim (lease) on a job expires after 2 s, and backups a
 """
 
 import asyncio
+from collections import Counter
+from random import Random
 
 import pytest
 
@@ -16,6 +18,7 @@ from txndb.releases.versions import Since
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sim.machine.bucket import Bucket
 from txndb.sim.machine.disk import FREE_BYTES
+from txndb.sql.backup.archive import FILES_AT_ONCE
 from txndb.sql.backup.protected_timestamps import read_protected_timestamps
 from txndb.sql.jobs import claims, records
 from txndb.sql.workers import concurrent_index
@@ -195,8 +198,8 @@ def test_restore_that_lost_its_job_claim_does_not_overwrite_rows(canaries, monke
     world, reads = with_chain(cluster_with_rows(*canaries)), recorded_reads(monkeypatch)
     _, task, job_id = run_partway(world, "RESTORE FROM 'b'", 0.05)
     until(world, lambda: reads[-1].endswith("000005.data"))
-    # Advance until the restore has read the file and is about to write its rows.
-    world.loop.run_until_us(world.loop.now_us + 15_000)
+    # Advance until the restore is unpacking an earlier file, and is about to write its rows.
+    world.loop.run_until_us(world.loop.now_us + 5_000)
     world.pause(2)
     assert outcome(world, job_id) == ("succeeded", 2)
     world.resume(2)
@@ -433,3 +436,24 @@ def test_backup_restore_and_index_builds_run_without_jobs_at_an_old_cluster_vers
         "CREATE SCHEDULE s FOR BACKUP INTO 'c' RECURRING '@daily'",
     ):
         assert code(world, sql) == "0A000"
+
+
+def test_backup_and_restore_transfer_several_files_at_once_and_keep_their_order(monkeypatch):
+    transfers, most = set(), Counter()
+    delays = Random(1)
+
+    def slowed(verb, transfer):
+        async def run(bucket, name, *data):
+            transfers.add(name)
+            most[verb] = max(most[verb], len(transfers))
+            await asyncio.sleep(delays.random() / 2)
+            transfers.discard(name)
+            return await transfer(bucket, name, *data)
+
+        monkeypatch.setattr(Bucket, verb, run)
+
+    slowed("write", Bucket.write)
+    slowed("read", Bucket.read)
+    world = with_chain(cluster_with_rows())
+    world.at(1, "RESTORE FROM 'b'")
+    assert values(world) == [(2, ROWS)] and most == {"write": FILES_AT_ONCE, "read": FILES_AT_ONCE}

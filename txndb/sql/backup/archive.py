@@ -7,7 +7,7 @@
     NAME/done           empty, written after the manifest, to tell a lost manifest from a backup that failed
 
 NAME begins with the backup's time. A manifest is JSON, preceded by a line with its SHA-256, and it lists the SHA-256 of
-each data file. A data file is a msgpack list of pages, compressed by zlib, and is never changed. Pages of
+each data file. A data file is a msgpack list of pages, compressed in zlib's format, and is never changed. Pages of
 different key spans may alternate, but the versions of one key are consecutive, even across files (rule J10).
 
 Format 2 adds the files of later runs, and encryption (`txndb.sql.backup.encryption`). An encrypted manifest is wrapped
@@ -16,16 +16,18 @@ in an `Envelope`, and checksums are those of the encrypted bytes. A backup that 
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import re
-import zlib
-from collections.abc import AsyncIterator, Callable, Collection, Sequence
-from contextlib import suppress
+from collections import deque
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Sequence
+from contextlib import aclosing, suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Final, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
+from isal import isal_zlib
 
 from txndb.encoding.locations import IndexLocation
 from txndb.errors import SqlError, sql_error
@@ -41,6 +43,9 @@ FORMAT: Final = 2
 MANIFEST: Final = ".manifest"
 DONE: Final = "/done"
 STARTED: Final = "/started"
+COMPRESSION_LEVEL: Final = 2
+FILES_AT_ONCE: Final = 3
+"""This many data files are written or read at the same time, which hides the latency of an object store."""
 _NAME: Final = re.compile(r"\d{8}T\d{6}\.\d{6}Z-[0-9a-f]{8}")
 
 CATALOG_INDEX: Final = IndexLocation(0, 0)
@@ -48,6 +53,8 @@ CATALOG_INDEX: Final = IndexLocation(0, 0)
 
 decode_page: Final = msgspec.msgpack.Decoder(list[Version]).decode
 _decode_file: Final = msgspec.msgpack.Decoder(list[tuple[IndexLocation, bytes]]).decode
+
+Pages = list[tuple[IndexLocation, bytes]]
 
 
 class Location(Protocol):
@@ -186,12 +193,24 @@ def _damaged(name: str) -> BadFileError:
     return BadFileError(SqlState.IO_ERROR, f'backup file "{name}" is damaged: its checksum does not match')
 
 
-def _unpack(
-    name: str, data: bytes, checksum: str, key: BackupKey | None
-) -> list[tuple[IndexLocation, bytes]]:
+def _pack(name: str, pages: Pages, key: BackupKey | None, nonce: bytes) -> tuple[bytes, str]:
+    """Return the content of a data file, and its checksum."""
+    data = isal_zlib.compress(msgspec.msgpack.encode(pages), COMPRESSION_LEVEL)
+    if key is not None:
+        data = key.encrypt(name, data, nonce)
+    return data, _checksum(data)
+
+
+def _unpack(name: str, data: bytes, checksum: str, key: BackupKey | None) -> Pages:
     if _checksum(data) != checksum:
         raise _damaged(name)
-    return _decode_file(zlib.decompress(key.decrypt(name, data) if key else data))
+    return _decode_file(isal_zlib.decompress(key.decrypt(name, data) if key else data))
+
+
+def discard(task: asyncio.Task[Any]) -> None:
+    """Cancel a task whose result or error nobody needs any more."""
+    if not task.cancel() and not task.cancelled():
+        task.exception()
 
 
 class Archive:
@@ -289,22 +308,35 @@ class Archive:
         self, backup: Manifest, indexes: Collection[IndexLocation]
     ) -> AsyncIterator[tuple[IndexLocation, bytes]]:
         """Yield the pages of the given indexes in order."""
-        for number, file in enumerate(backup.files):
-            if any(index in indexes for index in file.indexes):
-                for pair in await self.file_pages(backup, number):
+        numbers = [
+            n for n, file in enumerate(backup.files) if any(index in indexes for index in file.indexes)
+        ]
+        async with aclosing(self.files(backup, numbers)) as files:
+            async for _, pages in files:
+                for pair in pages:
                     if pair[0] in indexes:
                         yield pair
 
-    async def file_pages(self, backup: Manifest, number: int) -> list[tuple[IndexLocation, bytes]]:
-        """Read one data file."""
-        file = backup.files[number]
-        key = await self.key_for(backup.name, backup.encryption)
-        name = backup.file_name(number, file.run)
-        pages = await self.location.run_blocking(
-            partial(_unpack, name, await self.read(name), file.sha256, key)
-        )
-        self.progress.bytes_done += file.size
-        return pages
+    async def files(
+        self, backup: Manifest, numbers: Sequence[int]
+    ) -> AsyncGenerator[tuple[int, Pages], None]:
+        """Yield the numbers and the pages of some data files in order, while the next ones are downloaded."""
+        key = await self.key_for(backup.name, backup.encryption) if numbers else None
+        names = [backup.file_name(number, backup.files[number].run) for number in numbers]
+        reads: deque[asyncio.Task[bytes]] = deque()
+        try:
+            for at, number in enumerate(numbers):
+                for name in names[at + len(reads) : at + FILES_AT_ONCE]:
+                    reads.append(asyncio.create_task(self.read(name), name="download of a backup file"))
+                file = backup.files[number]
+                pages = await self.location.run_blocking(
+                    partial(_unpack, names[at], await reads.popleft(), file.sha256, key)
+                )
+                self.progress.bytes_done += file.size
+                yield number, pages
+        finally:
+            for read in reads:
+                discard(read)
 
     async def verify(self, backups: list[Manifest]) -> None:
         """Read all files of `backups`, and raise an error for the first that is missing or damaged. An error already
@@ -332,35 +364,27 @@ class BackupWriter:
         self._backup = backup
         self._run = run
         self._random_bytes = random_bytes
-        self._pages: list[tuple[IndexLocation, bytes]] = []
+        self._file_count = 0
+        self._pages: Pages = []
         self.pending_bytes = 0
 
     def add(self, index: IndexLocation, page: bytes) -> None:
         self._pages.append((index, page))
         self.pending_bytes += len(page)
 
-    async def _encrypted(self, name: str, data: bytes) -> bytes:
-        key = await self._archive.key_for(self._backup.name, self._backup.encryption)
-        if key is None:
-            return data
-        nonce = self._random_bytes(NONCE_BYTES)
-        return await self._archive.location.run_blocking(partial(key.encrypt, name, data, nonce))
-
-    async def end_file(self) -> None:
+    async def end_file(self) -> tuple[DataFile, asyncio.Task[None]]:
+        """Pack the added pages, and begin to upload them. The caller adds the files to the manifest, in order."""
         pages = self._pages
         self._pages = []
         self.pending_bytes = 0
-        if not pages:
-            return
         location = self._archive.location
-        files = self._backup.files
-        name = self._backup.file_name(len(files), self._run)
-        data = await location.run_blocking(lambda: zlib.compress(msgspec.msgpack.encode(pages), 1))
-        data = await self._encrypted(name, data)
-        await location.write(name, data)
-        checksum = await location.run_blocking(partial(_checksum, data))
-        files.append(DataFile(len(data), checksum, sorted({index for index, _ in pages}), self._run))
-        self._archive.progress.bytes_done += len(data)
+        self._file_count = max(self._file_count, len(self._backup.files)) + 1
+        name = self._backup.file_name(self._file_count - 1, self._run)
+        key = await self._archive.key_for(self._backup.name, self._backup.encryption)
+        nonce = self._random_bytes(NONCE_BYTES) if key else b""
+        data, checksum = await location.run_blocking(partial(_pack, name, pages, key, nonce))
+        file = DataFile(len(data), checksum, sorted({index for index, _ in pages}), self._run)
+        return file, asyncio.create_task(location.write(name, data), name="upload of a backup file")
 
     async def write_manifest(self) -> None:
         """Write the manifest, which makes the backup exist."""
@@ -370,8 +394,11 @@ class BackupWriter:
             backup.format = FORMAT
         name = backup.name + MANIFEST
         text = msgspec.json.encode(backup)
-        if backup.encryption:
-            text = msgspec.json.encode(Envelope(FORMAT, backup.encryption, await self._encrypted(name, text)))
+        if (key := await self._archive.key_for(backup.name, backup.encryption)) is not None:
+            encrypt = partial(key.encrypt, name, text, self._random_bytes(NONCE_BYTES))
+            text = msgspec.json.encode(
+                Envelope(FORMAT, backup.encryption, await location.run_blocking(encrypt))
+            )
         await location.write(name, _checksum(text).encode() + b"\n" + text)
         with suppress(SqlError):  # the backup is complete without it
             await location.write(backup.name + DONE, b"")

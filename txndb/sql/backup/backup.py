@@ -9,10 +9,12 @@ the order in which they arrive, so a file may hold pages of several parts.
 
 from __future__ import annotations
 
+import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import closing
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -23,12 +25,14 @@ from txndb.primitives.ids import Timestamp
 from txndb.releases.versions import Since
 from txndb.sql.backup.archive import (
     CATALOG_INDEX,
+    FILES_AT_ONCE,
     Archive,
     BackupTarget,
     BackupWriter,
     DataFile,
     Manifest,
     decode_page,
+    discard,
 )
 from txndb.sql.backup.configuration import configuration_pages
 from txndb.sql.backup.memory import READ_BYTES, BackupMemory
@@ -85,8 +89,20 @@ class BackupCheckpoint(msgspec.Struct, frozen=True, omit_defaults=True):
     """What is left to copy before `position`. There are none before `Since.BACKUP_GAPS`."""
 
 
+class _Upload(NamedTuple):
+    """A data file that is being written, and the position that the backup has reached with it."""
+
+    file: DataFile
+    writing: asyncio.Task[None]
+    position: Position
+    gaps: list[Gap]
+
+
 class BackupCopy:
-    """Copies the data of one backup and fills in its manifest. After each file it saves a checkpoint."""
+    """Copies the data of one backup and fills in its manifest.
+
+    Several files may be on their way. Once a file and all earlier ones are durable, it saves a checkpoint.
+    """
 
     def __init__(
         self,
@@ -106,11 +122,21 @@ class BackupCopy:
         self._memory = memory
         self._save = save
         self._checkpoint_number = self._first_file = 0
+        self._uploads: deque[_Upload] = deque()
 
     async def run(
         self, known: Collection[IndexLocation], ranges: Ranges, saved: list[BackupCheckpoint]
     ) -> None:
         """Copy the data that the saved checkpoints do not cover. `known` lists the indexes in the base backup."""
+        try:
+            await self._copy(known, ranges, saved)
+        finally:
+            for upload in self._uploads:
+                discard(upload.writing)
+
+    async def _copy(
+        self, known: Collection[IndexLocation], ranges: Ranges, saved: list[BackupCheckpoint]
+    ) -> None:
         backup = self._backup
         last = await self._resume(saved) if saved else BackupCheckpoint([], Position())
         self._memory.count_reads(READ_BYTES)
@@ -119,11 +145,15 @@ class BackupCopy:
             await self._copy_configuration()
         self._memory.count_reads(-READ_BYTES)
         if not saved:
+            await self._write_file()
             await self._checkpoint(last.position, last.gaps)
         backup.continued = [index for index in indexes if index in known]
         backup.whole = [index for index in indexes if index not in known]
         backlog = Backlog(await divide(indexes, ranges), last.position, last.gaps)
         await self._copy_parts(backlog, known)
+        while self._uploads:
+            await self._finish_upload_with_checkpoint()
+        await self._write_file()
         await self._checkpoint(backlog.position, backlog.gaps())
 
     async def _resume(self, saved: list[BackupCheckpoint]) -> BackupCheckpoint:
@@ -152,7 +182,9 @@ class BackupCopy:
                 progress.parts_done = backlog.done_count
                 readers.begin_reads()  # They go on while the file is written.
                 if self._is_file_full():
-                    await self._checkpoint(backlog.position, backlog.gaps())
+                    await self._begin_upload(backlog.position, backlog.gaps())
+                while self._uploads and (self._uploads[0].writing.done() or not self._has_room_for_file()):
+                    await self._finish_upload_with_checkpoint()
 
     async def _read_page(self, known: Collection[IndexLocation], start: Position, end: bytes) -> HistoryPage:
         period = Period(self._backup.since, start.index not in known, start.first_at)
@@ -164,21 +196,48 @@ class BackupCopy:
 
     def _add(self, index: IndexLocation, versions: bytes) -> None:
         self._writer.add(index, versions)
-        self._memory.count_file(self._writer.pending_bytes)
+        self._count_files()
+
+    def _count_files(self) -> None:
+        self._memory.count_files(
+            self._writer.pending_bytes, sum(upload.file.size for upload in self._uploads)
+        )
 
     def _is_file_full(self) -> bool:
         return self._writer.pending_bytes >= self._memory.file_bytes_max
 
-    async def _end_file(self) -> None:
-        await self._writer.end_file()
-        self._memory.count_file(0)
+    def _has_room_for_file(self) -> bool:
+        """Return whether the next file may be filled beside those that are being written."""
+        return len(self._uploads) < FILES_AT_ONCE and self._memory.has_room_for_read()
+
+    async def _begin_upload(self, position: Position, gaps: list[Gap]) -> None:
+        self._uploads.append(_Upload(*await self._writer.end_file(), position, gaps))
+        self._count_files()
+
+    async def _finish_upload(self) -> _Upload:
+        """Wait for the oldest upload, and add its file to the manifest."""
+        await self._uploads[0].writing
+        upload = self._uploads.popleft()
+        self._backup.files.append(upload.file)
+        self._archive.progress.bytes_done += upload.file.size
+        self._count_files()
+        return upload
+
+    async def _finish_upload_with_checkpoint(self) -> None:
+        upload = await self._finish_upload()
+        await self._checkpoint(upload.position, upload.gaps)
+
+    async def _write_file(self) -> None:
+        """Write the added pages at once. No other upload may be under way."""
+        if self._writer.pending_bytes:
+            await self._begin_upload(Position(), [])
+            await self._finish_upload()
 
     async def _checkpoint(self, position: Position, gaps: list[Gap]) -> None:
-        """Finish the current data file, and save a checkpoint from which the copy can resume.
+        """Save a checkpoint from which the copy can resume, with the files in the manifest.
 
         The same checkpoint row is overwritten until it lists `CHECKPOINT_FILES` files, and then a new one is begun.
         """
-        await self._end_file()
         files = self._backup.files[self._first_file :]
         await self._save(BackupCheckpoint(files, position, gaps), self._checkpoint_number)
         if len(files) >= CHECKPOINT_FILES:
@@ -190,7 +249,7 @@ class BackupCopy:
         async for page in configuration_pages(self._snapshot, self._backup.since, key):
             self._add(CATALOG_INDEX, page)
             if self._is_file_full():
-                await self._end_file()
+                await self._write_file()
 
     async def _copy_catalog(self, *, is_copied_before: bool) -> list[IndexLocation]:
         """Copy the whole catalog, and return the indexes that existed at any time that the backup covers."""
@@ -220,7 +279,7 @@ class BackupCopy:
             if not is_copied_before:
                 self._add(CATALOG_INDEX, msgspec.msgpack.encode(kept))
                 if self._is_file_full():
-                    await self._end_file()
+                    await self._write_file()
         copied = copied_tables(target, tables)
         return sorted(
             {index for table in tables if table.id in copied for index in table.locations} | large_objects

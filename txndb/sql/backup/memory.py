@@ -16,13 +16,13 @@ READ_BYTES: Final = SCAN_PAGE_BYTES_MAX + ROW_BYTES_MAX + 128 * 1024
 framing.
 """
 FILE_COPIES: Final = 3
-"""While a file is written, memory holds its pages, their encoding, and the compressed or encrypted result."""
+"""While a file is packed, memory holds its pages, their encoding, and the compressed or encrypted result."""
 FILE_DIVISOR: Final = 8
 """A file is ended at this part of the node's working memory, even if `backup_file_bytes` is larger."""
 
 
 class BackupMemory:
-    """The memory of one run of a backup: its reads in flight, the pages that wait, and the current file."""
+    """The memory of one run of a backup: its reads in flight, the pages that wait, and its unfinished files."""
 
     def __init__(self, reservation: Reservation) -> None:
         assert reservation.kind is MemoryKind.BACKUP
@@ -30,15 +30,15 @@ class BackupMemory:
         budget = self._budget = reservation.budget
         self.file_bytes_max = min(budget.limits.backup_file_bytes, budget.working_bytes // FILE_DIVISOR)
         """The size at which a file is ended."""
-        self._read_bytes = self._file_bytes = 0
+        self._read_bytes = self._file_bytes = self._upload_bytes = 0
 
     def has_room_for_read(self) -> bool:
-        """Whether another read fits into a statement's share, beside a full file.
+        """Whether another read fits into a statement's share, beside a full file and the uploads.
 
         Reads also take at most half of the memory that is free before statements must spill, so that those can grow.
         """
         budget = self._budget
-        file_bytes = FILE_COPIES * max(self._file_bytes, self.file_bytes_max)
+        file_bytes = FILE_COPIES * max(self._file_bytes, self.file_bytes_max) + self._upload_bytes
         others_bytes = budget.bytes - self._reservation.spillable_bytes
         free_bytes = budget.spill_above_bytes - others_bytes - file_bytes
         return self._read_bytes + READ_BYTES <= min(budget.statement_bytes - file_bytes, free_bytes // 2)
@@ -48,14 +48,15 @@ class BackupMemory:
         self._read_bytes += growth_bytes
         self._reserve()
 
-    def count_file(self, size: int) -> None:
-        """Set the size of the pages in the file that is being filled or written."""
-        self._file_bytes = size
+    def count_files(self, file_bytes: int, upload_bytes: int) -> None:
+        """Set the size of the pages in the file that is being filled, and that of the files being uploaded."""
+        self._file_bytes = file_bytes
+        self._upload_bytes = upload_bytes
         self._reserve()
 
     def close(self) -> None:
-        self._read_bytes = self._file_bytes = 0
+        self._read_bytes = self._file_bytes = self._upload_bytes = 0
         self._reserve()
 
     def _reserve(self) -> None:
-        self._reservation.resize(self._read_bytes + FILE_COPIES * self._file_bytes)
+        self._reservation.resize(self._read_bytes + FILE_COPIES * self._file_bytes + self._upload_bytes)

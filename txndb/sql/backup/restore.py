@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import aclosing
 from typing import Final
 
 import msgspec
@@ -261,18 +262,19 @@ class Restore:
         )
         for layer, (backup, wanted) in enumerate(layers):
             then = _AsOf(self._at, first.last_key if layer == first.backup else b"")
-            for number, file in enumerate(backup.files):
-                if wanted.isdisjoint(file.indexes):
-                    continue
-                if (layer, number) < (first.backup, first.file):
-                    progress.bytes_done += file.size
-                    continue
-                pages = [pair for pair in await self._archive.file_pages(backup, number) if pair[0] in wanted]
-                for at in range(0, len(pages), PAGES_SENT):
-                    group = pages[at : at + PAGES_SENT]
-                    await ingest([_moved_rows(then, page, index, moved[index]) for index, page in group])
-                if save is not None:
-                    await save(RestoreCheckpoint(layer, number + 1, then.last_key, file.sha256))
+            numbers = [n for n, file in enumerate(backup.files) if not wanted.isdisjoint(file.indexes)]
+            done = [number for number in numbers if (layer, number) < (first.backup, first.file)]
+            progress.bytes_done += sum(backup.files[number].size for number in done)
+            async with aclosing(self._archive.files(backup, numbers[len(done) :])) as files:
+                async for number, all_pages in files:
+                    pages = [pair for pair in all_pages if pair[0] in wanted]
+                    for at in range(0, len(pages), PAGES_SENT):
+                        group = pages[at : at + PAGES_SENT]
+                        await ingest([_moved_rows(then, page, index, moved[index]) for index, page in group])
+                    if save is not None:
+                        await save(
+                            RestoreCheckpoint(layer, number + 1, then.last_key, backup.files[number].sha256)
+                        )
             progress.parts_done += 1
 
 
