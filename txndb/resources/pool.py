@@ -9,7 +9,7 @@ T = TypeVar("T")
 
 
 class Pool(Protocol):
-    """Runs *tasks*: calls of module-level functions, whose arguments and results can be pickled.
+    """Runs *tasks*: calls of module-level functions, whose arguments and results can be pickled and have no cycles.
 
     A task may run in another process, and more than once. So it must carry all that its result depends on, and must not
     change its arguments.

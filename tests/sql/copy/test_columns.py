@@ -58,6 +58,17 @@ TEXTS = {
         "2024-01-31 10:11:60+00",
         "2024-01-31 10:11:12+15:59",
     ),
+    "uuid": (
+        "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11",
+        "A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A12",
+        "a0eebc999c0b4ef8bb6d6bb9bd380a11",
+        "a0eebc99-9c0b-4ef8-bb6d-6bb9bd38--11",
+        "a0eebc99-9c0b-4ef8-bb6d-6bb9bd38  11",
+        "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a1g",
+        "a0eebc9-99c0b-4ef8-bb6d-6bb9bd380a11",
+    ),
+    "json": ('{"b": 1,"a":2}', "[", ""),
+    "jsonb": ('{"b": 1,"a":2}', "[", ""),
     "varchar": ("abc", "é", "abc  ", "abcd", ""),
     "bpchar": ("abc", "é", "abc  ", "abcd", ""),
 }
@@ -70,6 +81,9 @@ OIDS = {
     "date": (1082, -1),
     "timestamp": (1114, -1),
     "timestamptz": (1184, -1),
+    "uuid": (2950, -1),
+    "json": (114, -1),
+    "jsonb": (3802, -1),
     "varchar": (1043, 3 + 4),
     "bpchar": (1042, 3 + 4),
 }

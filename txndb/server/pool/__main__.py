@@ -6,25 +6,30 @@ import gc
 import os
 import pickle
 import socket
+import sys
 from contextlib import suppress
 from typing import BinaryIO, Final
 
-from txndb.server.pool.protocol import LENGTH, code_identity
+from txndb.server.pool.protocol import LENGTH, code_identity, pickled, timed
 
 NICENESS: Final = 5
 
 
-def _send(channel: socket.socket, message: bytes) -> None:
-    channel.sendall(LENGTH.pack(len(message)))
-    channel.sendall(message)
+def _send(channel: socket.socket, pieces: list[bytes]) -> None:
+    for piece in (LENGTH.pack(sum(map(len, pieces))), *pieces):
+        channel.sendall(piece)
 
 
-def _answer_next_task(tasks: BinaryIO) -> bytes:
+def _answer_next_task(tasks: BinaryIO) -> list[bytes]:
     task = pickle.load(tasks)
+    limit = sys.getrecursionlimit()
+    sys.setrecursionlimit(limit // 2)  # The node decides what is nested too deeply, and its stack is fuller.
     try:
-        return pickle.dumps(task())
+        return pickled(timed(task))
     except Exception:  # noqa: BLE001 - the node repeats the task in place, and so gets the error itself
-        return b""
+        return []
+    finally:
+        sys.setrecursionlimit(limit)
 
 
 def main() -> None:
@@ -33,10 +38,10 @@ def main() -> None:
     channel = socket.socket(fileno=0)
     tasks = channel.makefile("rb")
     with suppress(EOFError, ConnectionError, pickle.UnpicklingError):  # The node has closed the socket.
-        _send(channel, code_identity())
+        _send(channel, [code_identity()])
         while True:
             _send(channel, _answer_next_task(tasks))
-            gc.collect()
+            gc.collect(0)
 
 
 if __name__ == "__main__":

@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import os
-import pickle
 import socket
 import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
 
-from txndb.server.pool.protocol import LENGTH
+from txndb.server.pool.protocol import LENGTH, pickled
 
-
-class _Pieces(list[bytes]):
-    """Collects the output of a pickler, which passes large byte strings on without copying them."""
-
-    write = list.append
+BUFFER_BYTES: Final = 1024 * 1024
+"""A message that does not fit the socket's buffer waits for a turn of the busy event loop after each part."""
 
 
 class WorkerProcess:
@@ -26,6 +24,9 @@ class WorkerProcess:
         self._loop = asyncio.get_running_loop()
         self._channel, theirs = socket.socketpair()
         self._channel.setblocking(False)
+        for end in (self._channel, theirs):
+            with suppress(OSError):
+                end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, BUFFER_BYTES)
         with theirs:
             try:
                 self._process = subprocess.Popen(
@@ -44,9 +45,7 @@ class WorkerProcess:
         return self._process.pid
 
     async def send(self, task: Callable[[], object]) -> None:
-        pieces = _Pieces()
-        pickle.dump(task, pieces, pickle.HIGHEST_PROTOCOL)
-        for piece in pieces:
+        for piece in pickled(task):
             await self._loop.sock_sendall(self._channel, piece)
 
     async def receive(self) -> bytearray:

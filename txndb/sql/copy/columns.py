@@ -11,20 +11,34 @@ import re
 from collections.abc import Callable, Sequence
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
-from typing import Annotated, Final
+from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 
+from txndb.errors import ignoring_expected_errors
 from txndb.primitives.datum import Datum
 from txndb.sql import types
-from txndb.sql.copy.fields import Column
+from txndb.sql.copy.fields import Column, field_splitter
+from txndb.sql.copy.layout import Layout
 from txndb.sql.types.core import BPCHAR, NUMERIC, TEXT_OIDS, VARCHAR
 from txndb.sql.types.datetime.calendar import EPOCH_ORDINAL
+from txndb.sql.types.json import text as jsontext
 from txndb.sql.types.numeric.decimals import numeric_precision_scale
 from txndb.sql.types.representations import Parser
 from txndb.sql.types.typmods import character_length
 
 ColumnParser = Callable[[Column, types.EvalContext], Sequence[Datum]]
+BulkParser = Callable[[list[str]], list[Datum] | None]
+
+
+class PreparedColumn(NamedTuple):
+    """The fields of a column, or already their values."""
+
+    items: Sequence[Any]
+    is_converted: bool = False
+
+    def part(self, first: int, end: int) -> PreparedColumn:
+        return PreparedColumn(self.items[first:end], self.is_converted)
 
 
 def column_parser(column_type: types.SqlType, parse: Parser) -> ColumnParser:
@@ -38,19 +52,54 @@ def column_parser(column_type: types.SqlType, parse: Parser) -> ColumnParser:
         bulk = _strings(character_length(column_type.typmod), padded=column_type.oid == BPCHAR.oid)
 
     def parse_column(column: Column, env: types.EvalContext) -> Sequence[Datum]:
-        if bulk is not None:
-            texts = [field for field in column if field is not None]
-            values = bulk(texts)
-            if values is not None:
-                given = iter(values)
-                whole = len(values) == len(column)
-                return values if whole else [None if field is None else next(given) for field in column]
-        return [None if field is None else parse(field, env) for field in column]
+        values = bulk and _converted(bulk, column)
+        return values or [None if field is None else parse(field, env) for field in column]
 
     return parse_column
 
 
-def _integers(bits: int) -> Callable[[list[str]], list[Datum] | None]:
+def _converted(bulk: BulkParser, column: Column) -> list[Datum] | None:
+    values = bulk([field for field in column if field is not None])
+    if values is None or len(values) == len(column):
+        return values
+    given = iter(values)
+    return [None if field is None else next(given) for field in column]
+
+
+def prepare_columns(
+    layout: Layout, column_types: list[tuple[int, int]], records: list[str]
+) -> list[PreparedColumn] | None:
+    """Split records into columns, and convert those that a bulk parser accepts. Return None if a record is malformed.
+
+    This is a task for the pool. `column_types` has the OID and the modifier of each column. It leaves NUMERIC to the
+    node, for which receiving a Decimal would cost as much as parsing it.
+    """
+    with ignoring_expected_errors():
+        columns = field_splitter(layout).columns(records, len(column_types)) if records else None
+        if columns is not None:
+            prepared = []
+            for (oid, typmod), column in zip(column_types, columns, strict=True):
+                values = _converted(_BULK[oid], column) if oid in _BULK and typmod < 0 else None
+                prepared.append(PreparedColumn(values or column, is_converted=bool(values)))
+            return prepared
+    return None
+
+
+def _uuids(texts: list[str]) -> list[Datum] | None:
+    """Parse UUIDs in bulk. Return None unless each has its four usual hyphens."""
+    joined = "".join(texts)
+    hyphens = "-" * len(texts)
+    if set(map(len, texts)) != {36} or any(joined[at::36] != hyphens for at in (8, 13, 18, 23)):
+        return None
+    try:
+        data = bytes.fromhex(joined.replace("-", ""))
+    except ValueError:
+        return None
+    # Blanks and further hyphens would have been skipped.
+    return [data[at : at + 16] for at in range(0, len(data), 16)] if len(data) == 16 * len(texts) else None
+
+
+def _integers(bits: int) -> BulkParser:
     """Return a bulk parser for `bits`-bit integers. It decodes the texts as one JSON array, which msgspec does several
     times as fast as calling `int` on each.
     """
@@ -77,7 +126,7 @@ def _floats(texts: list[str]) -> list[Datum] | None:
         return None
 
 
-def _strings(length: int, *, padded: bool) -> Callable[[list[str]], list[Datum] | None]:
+def _strings(length: int, *, padded: bool) -> BulkParser:
     """Return a bulk parser for CHAR(n) and VARCHAR(n) texts that fit the length."""
 
     def parse(texts: list[str]) -> list[Datum] | None:
@@ -88,7 +137,7 @@ def _strings(length: int, *, padded: bool) -> Callable[[list[str]], list[Datum] 
     return parse
 
 
-def _numerics(precision: int, scale: int) -> Callable[[list[str]], list[Datum] | None]:
+def _numerics(precision: int, scale: int) -> BulkParser:
     """Return a bulk parser for NUMERIC texts that have exactly the type's scale and fit its precision."""
     if not 0 <= scale < precision:
         return lambda texts: None
@@ -122,7 +171,7 @@ def _dates(texts: list[str]) -> list[Datum] | None:
         return None
 
 
-def _timestamps(lines: re.Pattern[str], epoch: datetime) -> Callable[[list[str]], list[Datum] | None]:
+def _timestamps(lines: re.Pattern[str], epoch: datetime) -> BulkParser:
     """Return a bulk parser for texts like 2024-01-31 10:11:12.5, with an offset if the type has a time zone."""
 
     def parse(texts: list[str]) -> list[Datum] | None:
@@ -147,13 +196,16 @@ _MICROSECOND: Final = timedelta(microseconds=1)
 
 _PLAIN_NUMBERS: Final = re.compile(r"[0-9.\-]*")
 _FLOAT_DIGITS_SAFE: Final = 300
-_BULK: Final = {
+_BULK: Final[dict[int, BulkParser]] = {
     20: _integers(64),
     21: _integers(16),
     23: _integers(32),
+    114: lambda texts: list(map(jsontext.check, texts)),
     701: _floats,
     1082: _dates,
     1114: _timestamps(_STAMPS, datetime(2000, 1, 1)),
     1184: _timestamps(_STAMPS_WITH_OFFSET, datetime(2000, 1, 1, tzinfo=UTC)),
+    2950: _uuids,
+    3802: lambda texts: list(map(jsontext.canonical, texts)),
 }
 """The bulk parsers of types without a modifier, by OID."""

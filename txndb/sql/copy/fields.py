@@ -41,6 +41,10 @@ class FieldSplitter(Protocol):
         """Split a header line into its fields. FORCE_NULL and FORCE_NOT_NULL do not apply to it."""
 
 
+def field_splitter(layout: Layout) -> FieldSplitter:
+    return CsvFields(layout) if layout.csv else TextFields(layout)
+
+
 def _by_column(rows: Sequence[Sequence[Any]], width: int) -> list[Sequence[Any]] | None:
     return list(zip(*rows, strict=True)) if set(map(len, rows)) == {width} else None
 

@@ -93,9 +93,10 @@ class TextSplitter:
         if not self.line_end:
             self.line_end = next((m[0] for m in _EVENT.finditer(text) if m[0][0] != "\\"), "")
         lines = text.split(self.line_end) if self.line_end else [text]
-        escaped = "\\" + self.line_end[:1] in text
+        has_escapes = "\\" in text  # One character is found many times faster than two.
+        escaped = has_escapes and "\\" + self.line_end[:1] in text
         special = (
-            "\\." in text
+            (has_escapes and "\\." in text)
             or (escaped and self.line_end == "\r\n")
             or (bool(self.line_end) and _has_other_line_end(text, self.line_end, len(lines) - 1))
         )

@@ -5,7 +5,8 @@ An error reports its line of the file as an editor would count it: a line break 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import accumulate
 from typing import Final, NamedTuple
 
@@ -14,8 +15,8 @@ from msgspec.structs import replace
 from txndb.errors import SqlError, TxndbError, ignoring_expected_errors, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql import types
-from txndb.sql.copy.columns import column_parser
-from txndb.sql.copy.fields import CsvFields, Field, FieldSplitter, TextFields
+from txndb.sql.copy.columns import PreparedColumn, column_parser, prepare_columns
+from txndb.sql.copy.fields import Field, FieldSplitter, field_splitter
 from txndb.sql.copy.layout import Layout
 from txndb.sql.copy.records import CsvSplitter, RecordSplitter, TextSplitter
 from txndb.sql.executor.codegen import Row
@@ -30,6 +31,17 @@ class BadRow(NamedTuple):
 
     column: str
     field: Field
+
+
+class Piece(NamedTuple):
+    """The records that a chunk of input has completed."""
+
+    size_bytes: int
+    is_last: bool
+    records: list[str]
+    header: str | None = None
+    error: SqlError | None = None
+    """It follows the records."""
 
 
 class RowBuffer:
@@ -51,7 +63,8 @@ class RowBuffer:
 
     def line_of(self, at: int) -> int:
         """Return the input line number on which the buffered row at index `at` ends."""
-        return self.lines_before + at + 1 + "".join(self.records[: at + 1]).count(self.line_break)
+        text = "".join(self.records[: at + 1])
+        return self.lines_before + at + 1 + (text.count(self.line_break) if self.line_break in text else 0)
 
     def lines_of(self, indexes: Sequence[int]) -> list[int]:
         """Like `line_of`, for many rows."""
@@ -108,40 +121,56 @@ class RowReader:
             if layout.csv
             else TextSplitter(has_strict_end_marker=layout.has_strict_end_marker)
         )
-        self._fields: FieldSplitter = CsvFields(layout) if layout.csv else TextFields(layout)
+        self._fields = field_splitter(layout)
         self._parsers = [types.text_parser(t) for t in column_types]
         self._column_parsers = [column_parser(t, p) for t, p in zip(column_types, self._parsers, strict=True)]
         self._header = bool(layout.header)
         self._default_finder: FieldSplitter | None = None
         """Gives None for the fields that are the DEFAULT string. Each row then ends with a flag for each field."""
         if layout.default is not None:
-            self._default_finder = (CsvFields if layout.csv else TextFields)(
-                replace(layout, null=layout.default)
-            )
+            self._default_finder = field_splitter(replace(layout, null=layout.default))
+        self._column_types = [(one.oid, one.typmod) for one in column_types]
+        self.reads_columns = bool(columns) and self._default_finder is None
+        """Whether records without errors are converted a column at a time."""
 
-    def feed(self, piece: bytes, batch: RowBuffer, *, last: bool = False) -> None:
+    def feed(self, data: bytes, batch: RowBuffer, *, last: bool = False) -> None:
         """Decode the next chunk of COPY data, and append the rows that it completes to `batch`.
 
         If the data is malformed, the rows before the bad one are appended first, and then the error is raised.
         """
+        self.take(self.split(data, last=last), batch)
+
+    def split(self, data: bytes, *, last: bool) -> Piece:
+        """Do the first half of `feed`. It may run ahead of `take`, until a piece has an error."""
         decoder = self._decoder
         splitter = self._splitter
         if splitter.ended:
-            return
-        text = decoder.feed(piece, last=last)
+            return Piece(len(data), last, [])
+        text = decoder.feed(data, last=last)
         broken = decoder.error is not None
         records = splitter.feed(text, last=last and not broken, broken=broken)
-        if splitter.line_end == "\r":
-            batch.line_break = "\r"
         error = splitter.error or (None if splitter.ended else decoder.error)
+        header = None
         if self._header and (records or (error is None and (last or splitter.ended))):
             self._header = False
-            self._take_header(records.pop(0) if records else "", batch)
-        if records:
-            self._take(records, batch)
-        if error is not None:
-            error.context = batch.context_of_next(splitter.unfinished())
-            raise error
+            header = records.pop(0) if records else ""
+        return Piece(len(data), last, records, header, error)
+
+    def preparation_of(self, records: list[str]) -> Callable[[], list[PreparedColumn] | None]:
+        """Return a task for the pool, which does the part of `take` that depends on no session."""
+        return partial(prepare_columns, self._layout, self._column_types, records)
+
+    def take(self, piece: Piece, batch: RowBuffer, prepared: list[PreparedColumn] | None = None) -> None:
+        """Do the second half of `feed`. `prepared` is the result of `preparation_of` the piece's records."""
+        if self._splitter.line_end == "\r":
+            batch.line_break = "\r"
+        if piece.header is not None:
+            self._take_header(piece.header, batch)
+        if piece.records:
+            self._take_records(piece.records, batch, prepared)
+        if piece.error is not None:
+            piece.error.context = batch.context_of_next(self._splitter.unfinished())
+            raise piece.error
 
     def _take_header(self, record: str, batch: RowBuffer) -> None:
         if self._layout.header == "match":
@@ -164,16 +193,18 @@ class RowReader:
                 message = f'column name mismatch in header line field {number}: got {got}, expected "{name}"'
                 raise sql_error(SqlState.BAD_COPY_FILE_FORMAT, message)
 
-    def _take(self, records: list[str], batch: RowBuffer) -> None:
-        env = self._env
+    def _take_records(
+        self, records: list[str], batch: RowBuffer, prepared: list[PreparedColumn] | None
+    ) -> None:
         with ignoring_expected_errors():  # the loop below raises it again, with its line
-            columns = (
-                self._fields.columns(records, len(self._names))
-                if self._names and not self._default_finder
-                else None
-            )
-            if columns is not None:
-                values = [parse(c, env) for parse, c in zip(self._column_parsers, columns, strict=True)]
+            if prepared is None and self.reads_columns:
+                columns = self._fields.columns(records, len(self._names))
+                prepared = None if columns is None else list(map(PreparedColumn, columns))
+            if prepared is not None:
+                values = [
+                    column.items if column.is_converted else parse(column.items, self._env)
+                    for parse, column in zip(self._column_parsers, prepared, strict=True)
+                ]
                 batch.rows += zip(*values, strict=True)
                 batch.records += records
                 return

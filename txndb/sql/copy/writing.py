@@ -3,42 +3,47 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
-from typing import Final
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final
 
 from txndb.primitives.datum import Datum
 from txndb.sql.copy.layout import Layout
-from txndb.sql.executor.codegen import Row
 from txndb.sql.types.encodings import encode
+from txndb.sql.types.representations import format_identity
 
+Column = Sequence[Datum]
 Formatter = Callable[[Datum], str]
 """A function that converts a value to text."""
 ColumnWriter = Callable[[list[str]], list[str]]
 """A function that escapes or quotes the texts of a column."""
 
-_LETTERS: Final = {"\b": "\\b", "\f": "\\f", "\n": "\\n", "\r": "\\r", "\t": "\\t", "\v": "\\v", "\\": "\\\\"}
+_LETTERS: Final = {"\b": "\\b", "\f": "\\f", "\n": "\\n", "\r": "\\r", "\t": "\\t", "\v": "\\v"}
 
 
-def line_writer(layout: Layout, formatters: Sequence[Formatter]) -> Callable[[Sequence[Row]], list[bytes]]:
-    """Return a function that formats each row as a line of COPY output."""
+def column_writer(layout: Layout, formatters: Sequence[Formatter]) -> Callable[[list[Column]], list[bytes]]:
+    """Return a function that turns the columns of some rows into a line of COPY output for each row."""
     writers = _writers(layout, layout.force_quote, len(formatters))
     null = layout.null
     delimiter = layout.delimiter
     encoding = layout.encoding
 
-    def fields(column: Sequence[Datum], format_: Formatter, write: ColumnWriter) -> list[str]:
-        if None not in column:
-            return write(list(map(format_, column)))
-        written = iter(write([format_(value) for value in column if value is not None]))
+    def fields(column: Column, format_: Formatter, write: ColumnWriter) -> list[str]:
+        values: list[Any] = [value for value in column if value is not None]
+        texts = write(values if format_ is format_identity else list(map(format_, values)))
+        if len(values) == len(column):
+            return texts
+        written = iter(texts)
         return [null if value is None else next(written) for value in column]
 
-    def lines(rows: Sequence[Row]) -> list[bytes]:
-        if not formatters:
-            return [b"\n"] * len(rows)
-        columns = map(fields, zip(*rows, strict=True), formatters, writers)
-        return [encode(delimiter.join(row) + "\n", encoding) for row in zip(*columns, strict=True)]
+    def lines(columns: list[Column]) -> list[bytes]:
+        rows = zip(*map(fields, columns, formatters, writers), strict=True)
+        return [encode(delimiter.join(row) + "\n", encoding) for row in rows]
 
     return lines
+
+
+def texts_of(column: Column, format_: Formatter) -> list[str | None]:
+    return [None if value is None else format_(value) for value in column]
 
 
 def header_line(layout: Layout, names: Sequence[str]) -> bytes:
@@ -54,17 +59,20 @@ def _writers(layout: Layout, force_quote: Sequence[bool], count: int) -> list[Co
     return [_csv_column(layout, force, count == 1) for force in force_quote]
 
 
-def _text_column(delimiter: str) -> ColumnWriter:
-    escapes = {**_LETTERS, delimiter: _LETTERS.get(delimiter, "\\" + delimiter)}
-    special = re.compile("[" + "".join(map(re.escape, escapes)) + "]")
+def _occurring(characters: Iterable[str], texts: list[str]) -> list[str]:
+    """Return those characters that occur in any text. Searching for each is far faster than a regular expression."""
+    joined = "".join(texts)
+    return [character for character in characters if character in joined]
 
-    def escaped(found: re.Match[str]) -> str:
-        return escapes[found[0]]
+
+def _text_column(delimiter: str) -> ColumnWriter:
+    # Backslashes come first, and a delimiter cannot be a lowercase letter, so no escape is escaped again.
+    escapes = {"\\": "\\\\", delimiter: "\\" + delimiter, **_LETTERS}
 
     def write(texts: list[str]) -> list[str]:
-        if special.search("".join(texts)) is None:
-            return texts
-        return [special.sub(escaped, text) for text in texts]
+        for special in _occurring(escapes, texts):
+            texts = [text.replace(special, escapes[special]) for text in texts]
+        return texts
 
     return write
 
@@ -73,7 +81,8 @@ def _csv_column(layout: Layout, force: bool, single: bool) -> ColumnWriter:
     null = layout.null
     quote = layout.quote
     escape = layout.escape
-    special = re.compile("[\r\n" + re.escape(layout.delimiter) + re.escape(quote) + "]")
+    specials = ("\r", "\n", layout.delimiter, quote)
+    special = re.compile("[" + "".join(map(re.escape, specials)) + "]")
     alone = {null, "\\."} if single else {null}
     """The values that must be quoted although they have no special character: the NULL string and, in a one-column
     file, the end-of-data marker.
@@ -87,7 +96,7 @@ def _csv_column(layout: Layout, force: bool, single: bool) -> ColumnWriter:
     def write(texts: list[str]) -> list[str]:
         if force:
             return list(map(quoted, texts))
-        if special.search("".join(texts)) is None and alone.isdisjoint(texts):
+        if not _occurring(specials, texts) and alone.isdisjoint(texts):
             return texts
         return [quoted(text) if text in alone or special.search(text) else text for text in texts]
 

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import aclosing
 
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql import types
 from txndb.sql.catalog.activity import CopyStatement
 from txndb.sql.copy.binary import HEADER, TRAILER, row_writer
 from txndb.sql.copy.layout import Layout, copied_columns, layout_of
-from txndb.sql.copy.writing import header_line, line_writer
+from txndb.sql.copy.output_queue import OutputQueue
+from txndb.sql.copy.writing import header_line
 from txndb.sql.ddl.lookup import maybe_table
-from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.writes.writer import in_turns
 from txndb.sql.parse import ast
 from txndb.sql.plan.physical import OutputColumn
@@ -92,12 +92,13 @@ class CopyTo:
         self._may_be_cancelled = True
         if layout.header:
             self._first.append([header_line(layout, [column.name for column in output])])
+        column_types = [column.type for column in output]
+        self._queue: OutputQueue | None = None
         if self.binary:
-            self._lines = row_writer([column.type for column in output], session.env)
+            self._lines = row_writer(column_types, session.env)
         else:
-            self._lines = line_writer(
-                layout, [types.text_formatter(column.type, session.env) for column in output]
-            )
+            self._queue = OutputQueue(layout, column_types, session.env, session.services.pool)
+            self._lines = self._queue.lines_of
 
     async def start(self, execution: Execution) -> None:
         """Read and encode the first rows. A statement that writes is read to its end, so that nothing can fail after
@@ -107,7 +108,7 @@ class CopyTo:
         self._rest = result.rest
         self._may_be_cancelled = not execution.commits_at_once
         async for piece in in_turns(len(result.rows)):
-            self._first.append(self._encode(result.rows[piece.start : piece.stop]))
+            self._first.append(self._counted(self._lines(result.rows[piece.start : piece.stop])))
         if isinstance(result.rest, StoredResult) and execution.commits_at_once:
             for rows in result.rest.rows.pieces():
                 self._lines(rows)  # A value may not exist in the client's encoding.
@@ -123,8 +124,9 @@ class CopyTo:
                 if self._may_be_cancelled:
                     await self._guard.run(asyncio.sleep(0), self._since_s)
             if self._rest is not None:
-                async for batch in self._rest:
-                    yield self._encode(batch)
+                async with aclosing(self._stream(self._rest)) as batches:
+                    async for lines in batches:
+                        yield self._counted(lines)
         finally:
             self._info.copy_statement = None
             if self._rest is not None:
@@ -136,13 +138,17 @@ class CopyTo:
         self.tag = f"COPY {self._progress.tuples_processed}"
         self.on_success()
 
-    def _encode(self, rows: list[Row]) -> list[bytes]:
-        lines = self._lines(rows)
+    def _stream(self, rest: RowStream) -> AsyncGenerator[list[bytes], None]:
+        if self._queue is not None:
+            return self._queue.stream(rest)
+        return (self._lines(rows) async for rows in rest)
+
+    def _counted(self, lines: list[bytes]) -> list[bytes]:
         if (
             self.binary and lines and not self._progress.tuples_processed
         ):  # The header goes with the first row.
             lines[0] = HEADER + lines[0]
-        self._progress.tuples_processed += len(rows)
+        self._progress.tuples_processed += len(lines)
         self._progress.bytes_processed += sum(map(len, lines))
         return lines
 

@@ -25,6 +25,7 @@ from txndb.sql.commands.copy.bulk_load import BulkLoader, bulk_loader_for
 from txndb.sql.commands.copy.export import copy_to
 from txndb.sql.commands.copy.skipping import RowSkipper
 from txndb.sql.copy.binary import BinaryReader
+from txndb.sql.copy.input_queue import InputQueue, Step
 from txndb.sql.copy.insertion import insert_statement, row_filter, stored_rows
 from txndb.sql.copy.layout import copied_columns, layout_of
 from txndb.sql.copy.rows import RowBuffer, RowReader
@@ -153,7 +154,7 @@ class CopyFrom:
         self.owns_block = owns_block
         self.then: Callable[[], Awaitable[None]] | None = None
         self.on_success: Callable[[], None] = lambda: None
-        self.reader = reader
+        self._input = InputQueue(reader, session.services.pool)
         self.batch = batch
         self.column_count = column_count
         """The number of columns in each row."""
@@ -205,24 +206,26 @@ class CopyFrom:
             raise
 
     async def _take(self, chunk: bytes, last: bool = False) -> None:
-        batch = self.batch
         try:
             for start in range(0, len(chunk) or 1, PIECE_BYTES_MAX):
-                piece = chunk[start : start + PIECE_BYTES_MAX]
-                self._unflushed_bytes += len(piece)
-                self.progress.bytes_processed += len(piece)
-                try:
-                    # The piece may complete a large value.
-                    await interruptible(partial(self.reader.feed, piece, batch, last=last))
-                except TxndbError:
-                    if not (self.found.calls or self.skipper):  # a trigger may fix an invalid row
-                        await self._execution.run_step(self._check)
-                    raise
-                while batch.rows and (last or self._is_batch_full()):
-                    await self._execution.run_step(self._flush)
-                    await asyncio.sleep(0)
+                async for step in self._input.add(chunk[start : start + PIECE_BYTES_MAX], is_last=last):
+                    await self._take_step(step)
         except TxndbError as error:
             raise await self._fail(error) from None
+
+    async def _take_step(self, step: Step) -> None:
+        batch = self.batch
+        self._unflushed_bytes += step.size_bytes
+        self.progress.bytes_processed += step.size_bytes
+        try:
+            await interruptible(partial(step.append_rows, batch))  # It may complete a large value.
+        except TxndbError:
+            if not (self.found.calls or self.skipper):  # a trigger may fix an invalid row
+                await self._execution.run_step(self._check)
+            raise
+        while batch.rows and (step.is_last or self._is_batch_full()):
+            await self._execution.run_step(self._flush)
+            await asyncio.sleep(0)
 
     def _is_batch_full(self) -> bool:
         return len(self.batch.rows) >= self._rows_at_once or self._unflushed_bytes >= BATCH_INPUT_BYTES
@@ -320,6 +323,7 @@ class CopyFrom:
 
     def _stop_sending(self) -> None:
         self.session.context.info.copy_statement = None
+        self._input.abandon()
         if self.loader is not None:
             self.loader.writer.abandon()
 
