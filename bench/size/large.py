@@ -1,7 +1,6 @@
 """Measures statements over large tables under a small memory budget. It needs Linux, and fails if it misses a goal.
 
-By default it runs each step on one node and on PostgreSQL 15, for each number of rows. With --cluster, it restores a
-plain dump on three nodes, updates it while a leader is killed during the commit, backs it up, and restores it.
+It runs each step on one node and on PostgreSQL 15, for each number of rows.
 The steps change their table, so each round runs all of them on a new server of each system.
 """
 
@@ -18,7 +17,6 @@ from pathlib import Path
 from statistics import median
 
 from bench.size import large_steps
-from bench.size.large_cluster import Goal, cluster_goals
 from bench.size.large_steps import Measurement, Step
 from bench.support import ROOT
 from bench.support.builds import BUILD_HELP, program_of
@@ -37,6 +35,8 @@ STALL_S_MAX = 0.3
 REFUSALS = ("53200", "54000")
 
 Results = dict[str, Measurement]
+Goal = tuple[str, bool]
+"""A description with the measured figure, and whether the goal is met."""
 
 
 def chosen_steps(rows: int, only: str, backups: Path | None) -> list[Step]:
@@ -179,24 +179,15 @@ def main() -> int:
     parser.add_argument(
         "--only", default="", metavar="REGEX", help="after the load, run only the matching steps"
     )
-    parser.add_argument("--rounds", type=positive, default=3, help="for each size; --cluster runs once")
+    parser.add_argument("--rounds", type=positive, default=3, help="for each size")
     parser.add_argument(
         "--against", nargs="+", default=[], metavar="BUILD", help=f"also compare with {BUILD_HELP}"
     )
     parser.add_argument("--without-postgresql", action="store_true")
-    parser.add_argument("--cluster", type=int, metavar="MB", help="use three nodes and a dump of this size")
-    parser.add_argument("--memory", help="each node's budget; by default 512MB, or 1GB with --cluster")
-    parser.add_argument(
-        "--width", type=int, help="the length of a row's text; by default 100, or 1000 with --cluster"
-    )
+    parser.add_argument("--memory", default="512MB", help="the node's budget")
+    parser.add_argument("--width", type=int, default=100, help="the length of a row's text")
     options = parser.parse_args()
-    if options.cluster:
-        if options.rows or options.only or options.against:
-            parser.error("--rows, --only and --against cannot be used with --cluster")
-        return report(cluster_goals(options.cluster, options.width or 1000, options.memory or "1GB"))
     options.rows = options.rows or (100_000, 1_000_000)
-    options.memory = options.memory or "512MB"
-    options.width = options.width or 100
     return report(node_goals(options))
 
 
