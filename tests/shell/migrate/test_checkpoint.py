@@ -195,6 +195,7 @@ def busy_writer(url):
 
 
 @EVERY_PAIR
+@pytest.mark.breadth(reason="The gate runs the cutovers that follow such a comparison.")
 def test_comparison_beside_a_writer_finds_only_real_differences_and_the_cutover_reads_only_changes(
     pair, monkeypatch
 ):
