@@ -79,7 +79,7 @@ PIECES: Final = (
     Variant(version_files, "FILE_BYTES_MIN", 400),
     Variant(sending, "RESUMED_CHUNKS_MIN", 1),
     Variant(input_queue, "WORKERS_FROM_BYTES", 0),
-    Variant(input_queue, "TASK_BYTES", 20),
+    Variant(input_queue, "TASK_BYTES", 1_000),
     Variant(sorted_run, "BLOCK_WRITES_MAX", 2),
     Variant(sorted_run, "PAGE_BLOCKS_MAX", 2),
     Variant(stages, "REPLIES_BYTES", 0),

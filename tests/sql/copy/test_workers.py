@@ -3,19 +3,26 @@
 import asyncio
 import pickle
 from random import Random
+from select import select
 
+import psycopg
 import pytest
 
 from tests.support.breadth import first_seeds_in_gate
 from tests.support.sql.copy import Ours
 from tests.support.sql.harness import Database, run_async
 from txndb.errors import TxndbError
-from txndb.memory.budget import MemoryBudget
+from txndb.memory.budget import MemoryBudget, MemoryKind
 from txndb.server.pool.core import ProcessPool
 from txndb.server.pool.protocol import pickled
 from txndb.sql.commands.copy import run
 from txndb.sql.copy import input_queue, output_queue
+from txndb.sql.copy.columns import prepare_columns
+from txndb.sql.copy.layout import Layout
 from txndb.sql.session.running import streaming
+from txndb.sql.types.core import JSONB
+from txndb.sql.types.encodings import UTF8
+from txndb.tools.localcluster import LocalCluster
 
 SCHEMA = """
     CREATE TYPE mood AS ENUM ('sad', 'glad');
@@ -53,7 +60,7 @@ class PicklingPool:
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch):
     monkeypatch.setattr(input_queue, "WORKERS_FROM_BYTES", 0)
-    monkeypatch.setattr(input_queue, "TASK_BYTES", 400)
+    monkeypatch.setattr(input_queue, "TASK_BYTES", 4_000)
     monkeypatch.setattr(input_queue, "RECORD_LENGTH_MAX", 4_500)
     monkeypatch.setattr(output_queue, "WORKERS_FROM_BYTES", 0)
     monkeypatch.setattr(output_queue, "TASK_ROWS_MIN", 1)
@@ -161,3 +168,60 @@ def test_copy_to_sends_the_same_lines_with_workers(settings, options, failing_ro
     lines = run_async(work())
     assert lines[-1] == "22012" if failing_row else len(lines) == 1000
     assert pool.task_count
+
+
+def test_worker_leaves_documents_that_would_grow_to_the_node():
+    layout = Layout(csv=False, delimiter="\t", null="", quote='"', escape='"', header=False, encoding=UTF8)
+    [column] = prepare_columns(layout, [(JSONB.oid, -1)], ["[1]", "[1e100000]"])
+    assert column.items == ["[1]", "[1e100000]"] and not column.is_converted
+
+
+def test_held_input_counts_towards_the_budget_and_is_bounded():
+    async def work():
+        ours = await Ours.open()
+        services = ours.session.services
+        services.pool = PicklingPool()
+        copy = (await ours.session.execute("COPY two FROM STDIN")).copy
+        held = []
+        for chunk in [b"a\tb\n"] * 100 + [b""] * 200 + [b"a\tb\n"]:
+            await copy.write(chunk)
+            held.append(services.budget.bytes_by_kind[MemoryKind.WORKERS])
+        assert min(held) > 0 and max(held) < 4 * input_queue.TASK_BYTES
+        assert await copy.finish() == "COPY 101" and not services.budget.bytes_by_kind[MemoryKind.WORKERS]
+
+    run_async(work())
+
+
+def test_copy_to_times_out_while_it_waits_for_a_worker():
+    class StuckPool(PicklingPool):
+        async def run(self, task):
+            await asyncio.Event().wait()
+
+    async def work():
+        ours = await Ours.open()
+        ours.session.services.pool = StuckPool()
+        await ours.session.execute("SET statement_timeout = 200")
+        return await asyncio.wait_for(ours.copy_out("SELECT generate_series(1, 40000)", ""), 30)
+
+    assert run_async(work())[0] == "57014"
+
+
+@pytest.mark.process
+@pytest.mark.breadth(reason="It needs a server with a worker, and 8 MB of input.")
+@pytest.mark.parametrize("gives_up", [False, True], ids=["pause", "CopyFail"])
+def test_client_that_stops_sending_gets_the_error_of_its_data(tmp_path, gives_up):
+    with (
+        LocalCluster(tmp_path, 1, ["--memory", "1GB"]) as cluster,
+        psycopg.connect(cluster.nodes[0].url) as client,
+    ):
+        client.execute("CREATE TABLE t (a int, b text)")
+        connection = client.pgconn
+        connection.nonblocking = 0
+        connection.exec_(b"COPY t FROM STDIN")
+        connection.put_copy_data(b"1\t%s\n" % (b"x" * 1000) * 9000 + b"bad\tx\n")
+        connection.flush()
+        if not gives_up:
+            assert select([connection.socket], [], [], 60)[0]
+        connection.put_copy_end(b"enough")
+        assert b"line 9001" in connection.get_result().error_message
+        client.close()

@@ -74,5 +74,5 @@ def test_small_documents_are_converted_in_c_with_the_same_results(monkeypatch):
     documents = [_document(rng).replace("-12", rng.choice(odd)) for _ in range(1500)]
     documents.append('"' + "".join(f"\\u{code:04x}" for code in range(1, 300)) + '"')
     fast = [_outcome(text.canonical, document) for document in documents]
-    monkeypatch.setattr(text, "_canonical_if_small", lambda document: None)
+    monkeypatch.setattr(text, "canonical_if_small", lambda document: None)
     assert fast == [_outcome(text.canonical, document) for document in documents]

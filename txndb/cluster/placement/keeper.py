@@ -42,7 +42,8 @@ def stored_policy(engine: VersionedEngine) -> Policy | None:
 
 def add_first_policy(batch: WriteBatch, policy: Policy, cluster_version: int, at: Timestamp) -> None:
     """Add the policy row of a new cluster to its first batch, if an absent row would mean something else."""
-    first = replace(policy, default=default_zone(cluster_version))
+    range_max_bytes = default_zone(cluster_version).range_max_bytes
+    first = replace(policy, default=replace(policy.default, range_max_bytes=range_max_bytes))
     if first != policy:
         mvcc.put(batch, ROW_KEY, at, encode_policy(replace(first, version=policy.version + 1)))
 

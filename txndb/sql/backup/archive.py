@@ -46,6 +46,8 @@ STARTED: Final = "/started"
 COMPRESSION_LEVEL: Final = 2
 FILES_AT_ONCE: Final = 3
 """This many data files are written or read at the same time, which hides the latency of an object store."""
+DOWNLOADED_AHEAD_BYTES_MAX: Final = 16 * 1024 * 1024
+"""Larger files are read one at a time, to save memory."""
 _NAME: Final = re.compile(r"\d{8}T\d{6}\.\d{6}Z-[0-9a-f]{8}")
 
 CATALOG_INDEX: Final = IndexLocation(0, 0)
@@ -326,9 +328,10 @@ class Archive:
         reads: deque[asyncio.Task[bytes]] = deque()
         try:
             for at, number in enumerate(numbers):
-                for name in names[at + len(reads) : at + FILES_AT_ONCE]:
-                    reads.append(asyncio.create_task(self.read(name), name="download of a backup file"))
                 file = backup.files[number]
+                count = FILES_AT_ONCE if file.size <= DOWNLOADED_AHEAD_BYTES_MAX else 1
+                for name in names[at + len(reads) : at + count]:
+                    reads.append(asyncio.create_task(self.read(name), name="download of a backup file"))
                 pages = await self.location.run_blocking(
                     partial(_unpack, names[at], await reads.popleft(), file.sha256, key)
                 )

@@ -11,6 +11,7 @@ import re
 from collections.abc import Callable, Sequence
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from itertools import takewhile
 from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
@@ -83,6 +84,12 @@ def prepare_columns(
                 prepared.append(PreparedColumn(values or column, is_converted=bool(values)))
             return prepared
     return None
+
+
+def _documents(texts: list[str]) -> list[Datum] | None:
+    """Parse small JSONB values in bulk. Larger ones must count towards the memory budget, which a worker lacks."""
+    values: list[Datum] = list(takewhile(bool, map(jsontext.canonical_if_small, texts)))
+    return values if len(values) == len(texts) else None
 
 
 def _uuids(texts: list[str]) -> list[Datum] | None:
@@ -206,6 +213,6 @@ _BULK: Final[dict[int, BulkParser]] = {
     1114: _timestamps(_STAMPS, datetime(2000, 1, 1)),
     1184: _timestamps(_STAMPS_WITH_OFFSET, datetime(2000, 1, 1, tzinfo=UTC)),
     2950: _uuids,
-    3802: lambda texts: list(map(jsontext.canonical, texts)),
+    3802: _documents,
 }
 """The bulk parsers of types without a modifier, by OID."""

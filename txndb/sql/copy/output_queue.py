@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterable, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
 
-from txndb.errors import TxndbError
+from txndb.errors import QueryCanceledError, TxndbError
 from txndb.resources.pool import Pool
 from txndb.sql import types
 from txndb.sql.copy.layout import Layout
@@ -33,6 +33,8 @@ TASKS_AHEAD: Final = 2
 _CHEAP_TO_SEND: Final = frozenset(
     (ValueKind.BOOL, ValueKind.INT, ValueKind.FLOAT, ValueKind.STR, ValueKind.BYTES, ValueKind.UUID)
 )
+
+Waiter = Callable[[Awaitable[list[bytes]]], Awaitable[list[bytes]]]
 
 
 def format_lines(
@@ -66,8 +68,10 @@ class OutputQueue:
         self._formatted_bytes += sum(map(len, lines))
         return lines
 
-    async def stream(self, batches: AsyncIterable[list[Row]]) -> AsyncGenerator[list[bytes], None]:
-        """Yield the lines of each batch."""
+    async def stream(
+        self, batches: AsyncIterable[list[Row]], wait_for: Waiter
+    ) -> AsyncGenerator[list[bytes], None]:
+        """Yield the lines of each batch. `wait_for` awaits a task, unless the statement is interrupted."""
         tasks: deque[asyncio.Future[list[bytes]]] = deque()
         failure: TxndbError | None = None
         source = aiter(batches)
@@ -75,20 +79,23 @@ class OutputQueue:
             while True:
                 try:
                     rows = await anext(source, None)
+                    task = self._task_for(rows) if rows and self._is_worth_sending(rows) else None
                 except TxndbError as error:
-                    rows, failure = None, error
-                is_sent = rows is not None and self._is_worth_sending(rows)
-                if rows and is_sent:
-                    tasks.append(asyncio.ensure_future(self._pool.run(self._task_for(rows))))
-                while len(tasks) > (TASKS_AHEAD if is_sent else 0):
-                    yield await tasks.popleft()
+                    rows, task, failure = None, None, error
+                if task is not None:
+                    tasks.append(asyncio.ensure_future(self._pool.run(task)))
+                while len(tasks) > (0 if task is None else TASKS_AHEAD) and not isinstance(
+                    failure, QueryCanceledError
+                ):
+                    yield await wait_for(tasks[0])
+                    tasks.popleft()
                 if rows is None:
                     break
-                if not is_sent:
+                if task is None:
                     yield self.lines_of(rows)
         finally:
-            for task in tasks:
-                task.cancel()
+            for running in tasks:
+                running.cancel()
         if failure is not None:
             raise failure
 

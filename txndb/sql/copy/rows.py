@@ -130,6 +130,7 @@ class RowReader:
         if layout.default is not None:
             self._default_finder = field_splitter(replace(layout, null=layout.default))
         self._column_types = [(one.oid, one.typmod) for one in column_types]
+        self.column_count = len(columns)
         self.reads_columns = bool(columns) and self._default_finder is None
         """Whether records without errors are converted a column at a time."""
 

@@ -140,8 +140,11 @@ class CopyTo:
 
     def _stream(self, rest: RowStream) -> AsyncGenerator[list[bytes], None]:
         if self._queue is not None:
-            return self._queue.stream(rest)
+            return self._queue.stream(rest, self._wait_for)
         return (self._lines(rows) async for rows in rest)
+
+    def _wait_for(self, lines: Awaitable[list[bytes]]) -> Awaitable[list[bytes]]:
+        return self._guard.run(lines, self._since_s) if self._may_be_cancelled else lines
 
     def _counted(self, lines: list[bytes]) -> list[bytes]:
         if (

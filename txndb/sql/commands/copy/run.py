@@ -8,13 +8,14 @@ transaction that needs a retry fails with 40001.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
 
 from msgspec.structs import asdict, replace
 
 from txndb.errors import FeatureNotSupportedError, QueryCanceledError, RetryError, SqlError, TxndbError
 from txndb.errors.sqlstate import SqlState
+from txndb.memory.budget import MemoryKind
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.modify.targets import has_instead, view_as_table
 from txndb.sql.bridge import interruptible
@@ -154,7 +155,8 @@ class CopyFrom:
         self.owns_block = owns_block
         self.then: Callable[[], Awaitable[None]] | None = None
         self.on_success: Callable[[], None] = lambda: None
-        self._input = InputQueue(reader, session.services.pool)
+        held_input = session.services.budget.open(MemoryKind.WORKERS, session.env.process_id)
+        self._input = InputQueue(reader, session.services.pool, held_input)
         self.batch = batch
         self.column_count = column_count
         """The number of columns in each row."""
@@ -195,6 +197,14 @@ class CopyFrom:
         """Process a chunk of the client's data. An error ends the COPY and fails its transaction."""
         await self._run_guarded(self._take(chunk))
 
+    @property
+    def holds_input(self) -> bool:
+        return self._input.holds_input
+
+    async def catch_up(self) -> None:
+        """Process the data that was held back. An error ends the COPY and fails its transaction."""
+        await self._run_guarded(self._take_steps(self._input.release()))
+
     async def _run_guarded(self, work: Awaitable[None]) -> None:
         try:
             await self.session.guard.run(work, self.since_s)
@@ -206,10 +216,13 @@ class CopyFrom:
             raise
 
     async def _take(self, chunk: bytes, last: bool = False) -> None:
+        for start in range(0, len(chunk) or 1, PIECE_BYTES_MAX):
+            await self._take_steps(self._input.add(chunk[start : start + PIECE_BYTES_MAX], is_last=last))
+
+    async def _take_steps(self, steps: AsyncIterator[Step]) -> None:
         try:
-            for start in range(0, len(chunk) or 1, PIECE_BYTES_MAX):
-                async for step in self._input.add(chunk[start : start + PIECE_BYTES_MAX], is_last=last):
-                    await self._take_step(step)
+            async for step in steps:
+                await self._take_step(step)
         except TxndbError as error:
             raise await self._fail(error) from None
 

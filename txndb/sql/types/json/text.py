@@ -95,11 +95,15 @@ def check(text: str) -> str:
 
 def canonical(text: str) -> str:
     """Validate a JSON text and convert it to a JSONB value, which is the same data in canonical form."""
+    return canonical_if_small(text) or _canonical_of_any_size(text)
+
+
+def _canonical_of_any_size(text: str) -> str:
     try:
         pause(len(text) // 32)
         if len(text) > LOADED_AT_ONCE_MAX:
             check_room(2 * getsizeof(text))
-        made = _canonical_if_small(text) or dump(scan_whole(text, _read, _canonical_container))
+        made = dump(scan_whole(text, _read, _canonical_container))
         if "\\" in text:
             _check_escapes(text, made)
     except ValueError:
@@ -109,13 +113,19 @@ def canonical(text: str) -> str:
     return made
 
 
-def _canonical_if_small(text: str) -> str | None:
-    """Convert a text in C, which is twice as fast as `dump`. Return None if it needs the checks of `dump`."""
+def canonical_if_small(text: str) -> str | None:
+    """Convert a text in C, which is twice as fast. The result is at most a few times as long.
+
+    Return None if the text is long, deep or invalid, or has a number that takes far more digits without its exponent.
+    """
     if len(text) > WINDOW_LENGTH or (len(text) > 2 * SMALL_DEPTH and _count_containers(text) > SMALL_DEPTH):
         return None
+    if "\\" in text and "\\u0000" in text:
+        return None
+    pause(len(text) // 64)
     try:
         compact = msgspec.json.encode(scan_whole(text, _read_ordered, _read_ordered))
-    except (OverflowError, UnicodeEncodeError):
+    except (OverflowError, ValueError, RecursionError):
         return None
     return msgspec.json.format(compact, indent=0).decode()
 
