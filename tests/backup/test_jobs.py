@@ -335,7 +335,7 @@ def test_detached_restore_fails_if_its_table_name_is_taken_meanwhile():
 def test_a_job_that_is_interrupted_too_often_fails(monkeypatch):
     monkeypatch.setattr(claims, "RUNS_MAX", 1)
     world = cluster_with_rows()
-    connection, task, job_id = run_partway(world, "BACKUP INTO 'b'")
+    connection, task, job_id = run_partway(world, "BACKUP INTO 'b'", 0.15)
     task.cancel()
     connection.close()
     assert outcome(world, job_id) == ("failed", 1)
