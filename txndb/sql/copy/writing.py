@@ -82,7 +82,7 @@ def _csv_column(layout: Layout, force: bool, single: bool) -> ColumnWriter:
     quote = layout.quote
     escape = layout.escape
     specials = ("\r", "\n", layout.delimiter, quote)
-    special = re.compile("[" + "".join(map(re.escape, specials)) + "]")
+    special = re.compile("[\r\n" + re.escape(layout.delimiter) + re.escape(quote) + "]")
     alone = {null, "\\."} if single else {null}
     """The values that must be quoted although they have no special character: the NULL string and, in a one-column
     file, the end-of-data marker.
