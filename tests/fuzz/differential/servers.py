@@ -436,6 +436,7 @@ def _database(url: str) -> Iterator[str]:
     name = f"differential_{os.getpid()}"
     own = urlsplit(url)._replace(path=f"/{name}").geturl()
     with psycopg.connect(url, autocommit=True) as connection:
+        connection.execute(f"DROP DATABASE IF EXISTS {name}")  # It is left over if PostgreSQL has crashed.
         connection.execute(f"CREATE DATABASE {name}")
         try:
             with psycopg.connect(own, autocommit=True) as inside:
