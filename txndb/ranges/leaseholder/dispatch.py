@@ -23,8 +23,7 @@ from txndb.ranges.leaseholder.proposals import Proposal
 from txndb.ranges.leaseholder.replies import Reply
 from txndb.ranges.outputs import Handle
 from txndb.ranges.state import Effect
-from txndb.resources.limits import RANGE_BYTES_SPLIT
-from txndb.storage.extent_sizes import counted_spans, even_cuts
+from txndb.storage.extent_sizes import counted_spans
 
 
 def _on_describe(parts: Parts, request: api.Describe, handle: Handle) -> Reply:
@@ -34,11 +33,7 @@ def _on_describe(parts: Parts, request: api.Describe, handle: Handle) -> Reply:
     size = state.estimate_bytes() if request.measure else state.measured_bytes
     end = min(request.count_until, state.descriptor.end)
     counted = counted_spans(state.engine.extents, request.key, end) if end else []
-    span = state.descriptor.start, state.descriptor.end
-    cuts = even_cuts(state.engine.extents, *span, RANGE_BYTES_SPLIT) if request.divides else []
-    return api.Description(
-        state.descriptor, state.replica_id, size, parts.meter.load, tuple(counted), tuple(cuts)
-    )
+    return api.Description(state.descriptor, state.replica_id, size, parts.meter.load, tuple(counted))
 
 
 def acknowledge(parts: Parts, proposal: Proposal, effect: Effect) -> None:
