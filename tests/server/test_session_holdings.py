@@ -182,7 +182,14 @@ def test_session_that_accumulates_too_much_gets_an_error_and_continues(server: S
     if name == "channels":  # They are too small to fill the budget quickly.
         _hold_setting(client, WORKING_BYTES - 200 * KB)
     run(client, beginning)
-    assert next(filter(None, (_add(client, request(number)) for number in range(100))), None) == "53200"
+    code = ""
+    for number in range(100):
+        code = _add(client, request(number))
+        # The node's periodic check would end an idle session that has overdrawn the budget.
+        assert server.held_bytes <= WORKING_BYTES
+        if code:
+            break
+    assert code == "53200"
     assert [run(client, sql) for sql in ("ROLLBACK", "DISCARD ALL", HALF_OF_IT)] == [""] * 3
 
 

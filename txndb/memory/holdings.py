@@ -58,7 +58,3 @@ class Holdings:
         if size:
             charge.resize(size, may_refuse=may_refuse)
         return charge
-
-    def check_room(self) -> None:
-        """Raise 53200 if the node is short of memory, and the shortage falls on this session."""
-        self.budget.admit(self._owner, 0)

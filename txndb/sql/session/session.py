@@ -710,8 +710,6 @@ class Session:
         source = portal.prepared.source
         if source.empty:
             return Result("")
-        if portal.name:
-            self.holdings.check_room()  # The rows that a portal keeps are counted too late to refuse them.
         if portal.block is not None and portal.block.state.has_failed:
             self.check_allowed_after_failure(source)
         if portal.readable:
@@ -744,19 +742,20 @@ class Session:
         if max_rows:
             if isinstance(result.rest, StoredResult):
                 portal.hold_rows(result.tag, result.columns, result.rest.rows)
-                await portal.read(max_rows)
-            return portal.answer(max_rows)
+            return await self._read_more(portal, max_rows)
         portal.buffer = []
         return result
 
     async def _read_more(self, portal: Portal, max_rows: int) -> Result:
         try:
             await portal.read(max_rows)
+            # Outside a transaction the statement has committed, so it must not fail for want of memory.
+            return portal.answer(max_rows, may_refuse=self.transactions.current is not None)
         except TxndbError as error:
+            await portal.close()
             if portal.block is not None:
                 error = await portal.block.error_to_report(error)
             raise await self.transactions.failed(error) from None
-        return portal.answer(max_rows)
 
     def close_portal(self, name: str) -> None:
         """Close the portal with this name, if there is one."""

@@ -127,17 +127,17 @@ class Portal(msgspec.Struct, eq=False):
         finally:
             account.close()
 
-    def answer(self, max_rows: int) -> Result:
-        """Return the next buffered rows."""
+    def answer(self, max_rows: int, *, may_refuse: bool) -> Result:
+        """Return the next buffered rows. With `may_refuse`, raise 53200 if there is no room to keep the others."""
         count = max_rows or len(self.buffer)
         rows = self.buffer[:count]
         self.buffer = self.buffer[count:]
         self.returned_count += len(rows)
         self.current_row = rows[-1:] if len(rows) == max_rows else []
         if max_rows or self._account is not None:
-            # A paused query still refers to its last batch. The statement may have committed, so it must not fail.
+            # A paused query still refers to its last batch.
             kept_rows = self.current_row if self.done else rows
-            self._count(rows_bytes(self.buffer) + rows_bytes(kept_rows), may_refuse=False)
+            self._count(rows_bytes(self.buffer) + rows_bytes(kept_rows), may_refuse=may_refuse)
         verb, _, number = self.tag.rpartition(" ")
         tag = f"{verb} {len(rows)}" if number.isdigit() else self.tag
         return Result(tag, self.columns, rows, suspended=bool(self.buffer) or not self.done)
