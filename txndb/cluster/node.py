@@ -43,6 +43,7 @@ from txndb.cluster.members.membership import Membership, decommissioned
 from txndb.cluster.members.silence import SilentPeers
 from txndb.cluster.members.version import ClusterVersion
 from txndb.cluster.options import NodeOptions
+from txndb.cluster.placement.keeper import add_first_policy
 from txndb.cluster.placement.placement import Placement
 from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.reclaims import Reclaims
@@ -351,15 +352,19 @@ class Node:
         sequence = self.options.first_counters.replica_sequence
         replica = make_replica_id(NodeId(1), sequence)
         initial_data = WriteBatch()
+        written_ts = Timestamp(1)  # The clock stands still until it is confirmed.
+        add_first_policy(initial_data, self.options.policy, binary_version, written_ts)
         bootstrap_batch(
             initial_data,
             RangeDescriptor(RangeId(1), KEY_MIN, KEY_MAX, (replica,), 1, sequence + 1),
             replica,
-            Timestamp(0),
+            written_ts,
             FIRST_EPOCHS if binary_version >= Since.LOCK_RECLAIM else NO_EPOCHS,
         )
         await self._take_identity(identity, fresh=True, initial_data=initial_data)
+        self.engine.extents.assume_no_garbage()
         self.store.lifecycle.load()
+        self.placement.keeper.on_time()
 
     async def _acquire_identity(self, addresses: list[str]) -> None:
         """Get a node id from a member and store it. The node is not a member yet."""

@@ -53,6 +53,10 @@ class RaftOptions(msgspec.Struct, frozen=True):
         """Return the default options. A log in memory gets no reserve, because it has no disk that could fill up."""
         return cls() if has_disk else cls(reserve_bytes=0)
 
+    def retained_bytes(self, range_bytes: int) -> int:
+        """How much of a range's log its leader keeps for a follower. A larger range's snapshot takes longer (G9)."""
+        return max(self.keep_bytes, min(range_bytes // 4, 2 * self.keep_bytes))
+
     @property
     def recent_log_bytes(self) -> int:
         """How many bytes at the end of the node's Raft log count as recent.

@@ -11,7 +11,8 @@ import msgspec
 
 from txndb.encoding.keys import TABLES, decode_element, decode_group_prefix, table_prefix
 from txndb.primitives.ids import NodeId
-from txndb.resources.limits import GROUP_RANGE_BYTES_SPLIT, RANGE_BYTES_SPLIT, REPLICATION_FACTOR
+from txndb.releases.versions import Since
+from txndb.resources.limits import LARGE_RANGE_BYTES, RANGE_BYTES_SPLIT, REPLICATION_FACTOR
 
 LocalityConstraints = tuple[str, ...]
 """Locality constraints, each `+key=value` (required) or `-key=value` (prohibited)."""
@@ -45,6 +46,16 @@ class Zone(msgspec.Struct, frozen=True, omit_defaults=True):
     def admits(self, locality: tuple[str, ...]) -> bool:
         """Return whether a replica may be placed in this locality."""
         return all(meets(locality, demands) for demands, count in self.constraints if not count)
+
+    @property
+    def merged_bytes_max(self) -> int:
+        """Neighbors are merged if together they are smaller. A frozen range's snapshot must fit into memory."""
+        return min(self.range_max_bytes, RANGE_BYTES_SPLIT) // 2
+
+
+def default_zone(cluster_version: int) -> Zone:
+    """Return the zone with which a cluster begins, and to which an operator can reset it."""
+    return Zone(range_max_bytes=LARGE_RANGE_BYTES) if cluster_version >= Since.LARGE_RANGES else Zone()
 
 
 class TableZone(msgspec.Struct, frozen=True):
@@ -101,7 +112,7 @@ class Policy(msgspec.Struct, frozen=True):
         own = self.tables[group_id].own if group_id in self.tables else ()
         if "range_max_bytes" in own or zone.range_max_bytes != RANGE_BYTES_SPLIT:
             return zone
-        return msgspec.structs.replace(zone, range_max_bytes=GROUP_RANGE_BYTES_SPLIT)
+        return msgspec.structs.replace(zone, range_max_bytes=LARGE_RANGE_BYTES)
 
     def zone_at(self, key: bytes) -> Zone:
         """Return the zone of a key. The catalog has as many replicas as any table, since tables are useless without

@@ -275,15 +275,16 @@ class SqlNode:
         return sizes
 
     async def range_place(self, key: bytes) -> RangePlace:
-        """The bounds, size and SQL addresses of the range that holds a key."""
+        """The bounds, size and SQL addresses of the range that holds a key, or of that piece of a large range."""
         sender = self._node.sender
-        description = await sender.describe(key, sender.deadline_us())
+        description = await sender.describe(key, sender.deadline_us(), divides=True)
         await asyncio.sleep(0)  # A local range answers without suspending, and takes milliseconds.
         descriptor = description.descriptor
         advertised = {member.node: member.sql_address for member in self._node.all_members()}
         nodes = (node_of(description.leaseholder), *descriptor.sure_nodes())
         addresses = dict.fromkeys(filter(None, map(advertised.get, nodes)))
-        return RangePlace(descriptor.start, descriptor.end, description.bytes, tuple(addresses))
+        size_bytes = description.bytes // (len(description.cuts) + 1)
+        return RangePlace(*description.piece_at(key), size_bytes, tuple(addresses))
 
     async def takes_much_space(self, index: IndexLocation) -> bool:
         for start, end in index.spans:

@@ -15,6 +15,8 @@ them with `==`, not with `is`.
 
 from __future__ import annotations
 
+import builtins
+from bisect import bisect_right
 from enum import IntEnum
 from operator import itemgetter
 from typing import Annotated, Final
@@ -346,6 +348,8 @@ class Describe(msgspec.Struct, frozen=True, array_like=True, tag=14):
     """Whether to measure the size from the stored data, which takes milliseconds. If not, the size may be too low."""
     count_until: bytes = b""
     """If set, the answer counts the rows from `key` to below this key. Since cluster version 22."""
+    divides: bool = False
+    """Whether the answer divides a large range into pieces. Older releases ignore this."""
 
 
 class TransferLease(msgspec.Struct, frozen=True, array_like=True, tag=15):
@@ -773,6 +777,14 @@ class Description(msgspec.Struct, frozen=True, array_like=True, tag=12):
     """Recent requests per second."""
     counted: tuple[CountedSpan, ...] = ()
     """Those parts of the requested span whose rows the store has counted, in key order."""
+    cuts: tuple[builtins.bytes, ...] = ()
+    """The keys at which the range's pieces begin, except for the first. They change as the range does."""
+
+    def piece_at(self, key: builtins.bytes) -> tuple[builtins.bytes, builtins.bytes]:
+        """Return the start and the end of the piece that has a key of the range."""
+        bounds = (self.descriptor.start, *self.cuts, self.descriptor.end)
+        at = bisect_right(self.cuts, key)
+        return bounds[at], bounds[at + 1]
 
 
 class BoundFixed(msgspec.Struct, frozen=True, array_like=True, tag=13):

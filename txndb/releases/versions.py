@@ -268,6 +268,8 @@ class Since:
     """A node can be asked for its replicas in some key spans only."""
     EXTENTS: Final = 22
     """A store records where it has changed, and garbage collection names the versions that it removes (rule Z4)."""
+    LARGE_RANGES: Final = 22
+    """A new cluster has ranges of 512 MB, and leaseholders tell where a scan may divide them (rule Z3)."""
     CANONICAL_ARBITERS: Final = 22
     """A stored ON CONFLICT may spell its index differently, or select it by a parameter."""
     IMMUTABLE_BODIES: Final = 22

@@ -104,9 +104,10 @@ LOG_KEEP_BYTES: Final = 64 * 1024 * 1024
 whatever their number. Otherwise its snapshot would be outdated on arrival, and another one would begin."""
 
 # ranges
-GROUP_RANGE_BYTES_SPLIT: Final = 512 * 1024 * 1024
-"""A bucket of a group is split later than other ranges, because its transactions then span ranges (rule N6)."""
+LARGE_RANGE_BYTES: Final = 512 * 1024 * 1024
+"""The `range_max_bytes` that a new cluster stores (rule Z3). Groups have it in every cluster (rule N6)."""
 RANGE_BYTES_SPLIT: Final = 64 * 1024 * 1024
+"""The `range_max_bytes` of a cluster that stores none. Merges and the pieces of a scan keep to this size too."""
 REPLICATION_FACTOR: Final = 3
 LOCK_WAITERS_MAX: Final = 10_000
 DEADLOCK_TIMEOUT_US: Final = 1_000_000

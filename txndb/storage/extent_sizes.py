@@ -5,7 +5,9 @@ Each step reads and records a whole extent at once, so writes between the steps 
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterator
+from itertools import accumulate
 from typing import Final, NamedTuple
 
 import msgspec
@@ -41,6 +43,19 @@ def counted_spans(extents: ExtentMap, start: bytes, end: bytes) -> list[CountedS
             live_bytes = max(0, summary.size_bytes - summary.old_bytes)
             spans.append(CountedSpan(first_key, end_key, max(0, summary.row_count), live_bytes))
     return spans
+
+
+def even_cuts(extents: ExtentMap, start: bytes, end: bytes, piece_bytes: int) -> list[bytes]:
+    """Return ascending user keys that divide a span into similar pieces, with about `piece_bytes` of rows at most.
+
+    This reads nothing.
+    """
+    parts = extents.overlapping(*data_span(start, end))
+    totals = list(accumulate(max(0, part.summary.size_bytes - part.summary.old_bytes) for part in parts))
+    count = -(-totals[-1] // piece_bytes)
+    positions = (bisect_left(totals, totals[-1] * number // count) + 1 for number in range(1, count))
+    cuts = {user_key_of_bound(parts[position].start) for position in positions if position < len(parts)}
+    return sorted(cut for cut in cuts if start < cut < end)
 
 
 def measure(engine: VersionedEngine, low: bytes, high: bytes, usual_bytes: int) -> Iterator[None]:

@@ -341,6 +341,11 @@ class ExtentMap:
                 extent.changes = RecentChanges(ts)
                 self.unsaved[extent.start] = extent
 
+    def assume_no_garbage(self) -> None:
+        """Note that every key has one version and no tombstone, as in a new cluster's first batch."""
+        for extent in self._extents:
+            extent.summary.due_ts = extent.due_since_walk_ts = TIMESTAMP_MAX
+
     def begin_storing(self) -> None:
         """Store the map from the next batch on. No release before `Since.EXTENTS` may open the store afterwards."""
         self.is_stored = True

@@ -413,11 +413,17 @@ class Sender:
         return deadline_us, now_us
 
     async def describe(
-        self, key: bytes, deadline_us: int, *, measure: bool = True, count_until: bytes = b""
+        self,
+        key: bytes,
+        deadline_us: int,
+        *,
+        measure: bool = True,
+        count_until: bytes = b"",
+        divides: bool = False,
     ) -> api.Description:
         """Ask the leaseholder of `key` to describe its range."""
         while True:
-            response = await self.send(key, api.Describe(key, measure, count_until), deadline_us)
+            response = await self.send(key, api.Describe(key, measure, count_until, divides), deadline_us)
             if isinstance(response, api.Description):
                 self.cache.insert(response.descriptor, response.leaseholder)
                 return response

@@ -105,7 +105,7 @@ def test_invalid_or_unauthorized_admin_statements_fail_without_effect():
         "ALTER TABLE t UNSPLIT ALL",
     ):
         assert world.refusal(statement)[0] == "42501"
-    assert world.node(1).policy.version == 0
+    assert world.node(1).policy.version == 1  # This is the policy of a new cluster.
 
 
 def test_nodes_can_be_listed_but_not_drained_before_cluster_version_3():

@@ -23,7 +23,10 @@ BALANCED_PIECES_MAX: Final = 500
 
 
 class Piece(msgspec.Struct, frozen=True, eq=False):
-    """The least that a task reads: a table's part of a range, a bucket of a group's tables, or a hash partition."""
+    """The least that a task reads: a table's part of a range, a bucket of a group's tables, or a hash partition.
+
+    A large range has several pieces.
+    """
 
     holders: tuple[NodeId, ...]
     """The nodes that can read it."""
@@ -78,7 +81,7 @@ class Layout:
             self.pieces[table.name] = [piece for part in parts for piece in part if table.name in piece.spans]
 
     async def _divide(self, table: CopiedTable, span: Span, ranges: list[Description]) -> list[Piece]:
-        """Divide a span at the bounds of ranges. `ranges` holds the last one that was described, if any."""
+        """Divide a span at the bounds of ranges, and within large ones. `ranges` holds the last described one."""
         sender = self._node.sender
         start, end = span
         pieces = []
@@ -87,12 +90,12 @@ class Layout:
             if known is None:
                 try:
                     known = await sender.describe(
-                        start, sender.deadline_us(DESCRIBE_TIMEOUT_US), measure=False
+                        start, sender.deadline_us(DESCRIBE_TIMEOUT_US), measure=False, divides=True
                     )
                 except TxndbError as error:
                     raise ColumnarError(error.message) from error
                 ranges[:] = [known]
-            piece_end = min(end, known.descriptor.end)
+            piece_end = min(end, known.piece_at(start)[1])
             spans = {table.name: [(start, piece_end)]}
             pieces.append(Piece(known.descriptor.nodes(), spans, (node_of(known.leaseholder),)))
             start = piece_end

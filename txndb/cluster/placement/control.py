@@ -12,7 +12,15 @@ from txndb.cluster.placement.keeper import ROW_KEY, decode_policy, must_be_upgra
 from txndb.cluster.placement.placement import Placement
 from txndb.cluster.placement.tables import shape_of
 from txndb.cluster.placement.values import SETTINGS, ZONE_OPTIONS, kind_of, read_value
-from txndb.cluster.policy import ClusterSettings, LocalityConstraints, Policy, TableZone, Zone, meets
+from txndb.cluster.policy import (
+    ClusterSettings,
+    LocalityConstraints,
+    Policy,
+    TableZone,
+    Zone,
+    default_zone,
+    meets,
+)
 from txndb.cluster.role import NodeRole
 from txndb.errors import best_effort, sql_error
 from txndb.errors.sqlstate import SqlState
@@ -51,9 +59,10 @@ class Control:
     async def configure_zone(self, table_id: int, options: Mapping[str, str | None]) -> str:
         options = options or dict.fromkeys(ZONE_OPTIONS)
         values: dict[str, Any] = {}
+        initial = default_zone(self._node.version_in_use)
         for name, text in options.items():
             kind_of(ZONE_OPTIONS, name)
-            values[name] = getattr(Zone(), name) if text is None else read_value(ZONE_OPTIONS, name, text)
+            values[name] = getattr(initial, name) if text is None else read_value(ZONE_OPTIONS, name, text)
         self._check_satisfiable(Zone(**values))
 
         def change(policy: Policy) -> Policy:
@@ -107,7 +116,7 @@ class Control:
         self, txn: Txn, row: bytes | None, ids: Mapping[int, int], *, skips_unmatched: bool
     ) -> None:
         saved = Policy() if row is None else decode_policy(row)
-        default = saved.default
+        default = default_zone(self._node.version_in_use) if row is None else saved.default
         zones = _moved_zones(saved, ids)
         if skips_unmatched:
             default = self._without_unmatched(default)

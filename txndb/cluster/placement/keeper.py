@@ -15,12 +15,12 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.cluster.members.membership import change_row
-from txndb.cluster.policy import DecommissionStage, Policy
+from txndb.cluster.policy import DecommissionStage, Policy, default_zone
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import POLICY, store_key
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.primitives.ids import TIMESTAMP_MAX, NodeId
+from txndb.primitives.ids import TIMESTAMP_MAX, NodeId, Timestamp
 from txndb.releases.versions import Since
 from txndb.storage import mvcc
 from txndb.storage.engine import WriteBatch
@@ -38,6 +38,14 @@ def stored_policy(engine: VersionedEngine) -> Policy | None:
     """Return the copy of the policy in a store."""
     value = engine.get(COPY_KEY)
     return None if value is None else decode_policy(value)
+
+
+def add_first_policy(batch: WriteBatch, policy: Policy, cluster_version: int, at: Timestamp) -> None:
+    """Add the policy row of a new cluster to its first batch, if an absent row would mean something else."""
+    range_max_bytes = default_zone(cluster_version).range_max_bytes
+    first = replace(policy, default=replace(policy.default, range_max_bytes=range_max_bytes))
+    if first != policy:
+        mvcc.put(batch, ROW_KEY, at, encode_policy(replace(first, version=policy.version + 1)))
 
 
 def newer_of(first: Policy, second: Policy) -> Policy:

@@ -103,8 +103,7 @@ class MergeQueue:
             return False  # A range that has never been measured would count as empty.
         start = state.descriptor.start
         return (
-            state.measured_bytes < policy.zone_at(start).range_max_bytes // 2
-            and start not in policy.boundaries()
+            state.measured_bytes < policy.zone_at(start).merged_bytes_max and start not in policy.boundaries()
         )
 
     async def _run(self, replica: Replica, holder: Leaseholder) -> None:
@@ -192,7 +191,7 @@ class MergeQueue:
             or not is_cold(node, left.load)
         ):
             return False
-        if left.bytes + right.bytes >= node.policy.zone_at(right_range.start).range_max_bytes // 2:
+        if left.bytes + right.bytes >= node.policy.zone_at(right_range.start).merged_bytes_max:
             return False
         protected_timestamps = await read_protected_timestamps(node) + await node.sql.slot_protections()
         return all(

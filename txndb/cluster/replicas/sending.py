@@ -136,7 +136,6 @@ class SnapshotSender:
         `proposed` is the value of `replica.proposed_bytes` when the snapshot was taken.
         """
         loop = asyncio.get_running_loop()
-        retained_bytes = self._node.options.raft.keep_bytes
         message = outgoing.head.message
         standstill_s = STANDSTILL_S_MIN
         async for chunk in outgoing.chunks():
@@ -151,6 +150,8 @@ class SnapshotSender:
             yield chunk
             self.sent_bytes += len(chunk)
             standstill_s = max(standstill_s, STANDSTILL_CHUNKS * (loop.time() - began_s))
+            range_bytes = replica.state.measured_bytes if replica.state is not None else 0
+            retained_bytes = self._node.options.raft.retained_bytes(range_bytes)
             # The last quarter is left for the log's overhead on each entry.
             room_bytes = retained_bytes * 3 // 4 - (replica.proposed_bytes - proposed)
             if room_bytes < retained_bytes // 4:

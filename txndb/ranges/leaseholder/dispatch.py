@@ -23,7 +23,8 @@ from txndb.ranges.leaseholder.proposals import Proposal
 from txndb.ranges.leaseholder.replies import Reply
 from txndb.ranges.outputs import Handle
 from txndb.ranges.state import Effect
-from txndb.storage.extent_sizes import counted_spans
+from txndb.resources.limits import RANGE_BYTES_SPLIT
+from txndb.storage.extent_sizes import counted_spans, even_cuts
 
 
 def _on_describe(parts: Parts, request: api.Describe, handle: Handle) -> Reply:
@@ -33,7 +34,11 @@ def _on_describe(parts: Parts, request: api.Describe, handle: Handle) -> Reply:
     size = state.estimate_bytes() if request.measure else state.measured_bytes
     end = min(request.count_until, state.descriptor.end)
     counted = counted_spans(state.engine.extents, request.key, end) if end else []
-    return api.Description(state.descriptor, state.replica_id, size, parts.meter.load, tuple(counted))
+    span = state.descriptor.start, state.descriptor.end
+    cuts = even_cuts(state.engine.extents, *span, RANGE_BYTES_SPLIT) if request.divides else []
+    return api.Description(
+        state.descriptor, state.replica_id, size, parts.meter.load, tuple(counted), tuple(cuts)
+    )
 
 
 def acknowledge(parts: Parts, proposal: Proposal, effect: Effect) -> None:

@@ -5,7 +5,8 @@
     partitions   ...... 1 .......|... 2 ...|....... 3 .........
 
 The first partition has no lower limit and the last has no upper limit. So they cover every row exactly once, wherever
-ranges begin later. Range boundaries only make the partitions similar in size, and local to some nodes.
+ranges begin later. Range boundaries only make the partitions similar in size, and local to some nodes. A
+large range counts as several.
 """
 
 from __future__ import annotations

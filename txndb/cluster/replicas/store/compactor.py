@@ -135,7 +135,7 @@ class LogCompactor:
         if not self._is_worth_truncating(log, index, recent):
             return None
         if replica.raft.role is Role.LEADER:
-            active_floor = log.longest_tail(options.keep_bytes) - 1
+            active_floor = log.longest_tail(options.retained_bytes(state.measured_bytes)) - 1
             silent_floor = max(active_floor, state.applied_index - options.keep_entries)
             heard_us = self._env.time.monotonic_us() - HEARTBEAT_MISSED_US
             for peer in replica.raft.status().peers:
