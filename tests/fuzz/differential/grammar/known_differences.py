@@ -16,6 +16,7 @@ _VIOLATIONS: Final = ("21", "23", "27", "44")
 _KEY: Final = re.compile(r"(?:UNIQUE|PRIMARY KEY|EXCLUDE|CREATE (?:UNIQUE )?INDEX \S+ ON) ([^)]*\))")
 _UNORDERED_AGGREGATE: Final = re.compile(r"(array|string)_agg\((?![^()]*ORDER BY)")
 _SORTED_INPUT: Final = re.compile(r"GROUP BY .*(ROLLUP|CUBE|GROUPING SETS)|\w\((DISTINCT |[^()]* ORDER BY )")
+_JSON_BEHAVIOR: Final = re.compile(r"json_(exists|query|value)\(.* ON (ERROR|EMPTY)")
 _PATTERNS: Final = {
     "TABLESAMPLE chooses other rows": r"other rows: .*TABLESAMPLE \w+\((?!(100|0)\))",
     "PostgreSQL does not check that the condition of MERGE or of an arbiter is boolean": (
@@ -113,6 +114,8 @@ def known_difference(script: Sequence[Statement], verdict: Verdict) -> str:
         return "a constant fails only when a row needs it"
     if _has_other_aggregate_order(script[-1], verdict):
         return "the order of an aggregate's input is open"
+    if _has_stale_json_behavior(script[-1], verdict):
+        return "PostgreSQL applies ON ERROR or ON EMPTY to NULL after another row"
     line = f"{verdict.kind}: {verdict.actual.message} {' '.join(map(str, script))}"
     return next((reason for reason, pattern in _PATTERNS.items() if re.match(pattern, line)), "")
 
@@ -132,6 +135,23 @@ def _has_other_aggregate_order(statement: Statement, verdict: Verdict) -> bool:
         verdict.kind == "other rows" and _UNORDERED_AGGREGATE.search(text) and _SORTED_INPUT.search(text)
     )
     return bool(is_candidate) and contents(verdict.expected) == contents(verdict.actual)
+
+
+def _has_stale_json_behavior(statement: Statement, verdict: Verdict) -> bool:
+    """Whether a statement with a behavior of SQL/JSON gives the same rows, except for some NULLs of txndb."""
+    expected, actual = verdict.expected.rows, verdict.actual.rows
+    if (
+        verdict.kind != "other rows"
+        or len(expected) != len(actual)
+        or not _JSON_BEHAVIOR.search(str(statement))
+    ):
+        return False
+    missing = (Counter(expected) - Counter(actual)).keys()
+    surplus = (Counter(actual) - Counter(expected)).keys()
+    return bool(surplus) and all(
+        any(all(own in (None, other) for own, other in zip(row, twin, strict=True)) for twin in missing)
+        for row in surplus
+    )
 
 
 def _unordered(value: str | None) -> str | None:

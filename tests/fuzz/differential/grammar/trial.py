@@ -6,6 +6,7 @@ put every kind of operand in every place.
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -47,6 +48,8 @@ PATIENCE_MS: Final = 500
 _OUT_OF_PLACE: Final = ("0A000", "08P01", "42P01", "42P02", "42703")
 _CONNECTION_LOST: Final = "08006"
 _CANCELED: Final = "57014"
+_KNOWN_CRASH: Final = re.compile(r"CREATE .* OF .* WITHOUT OVERLAPS")
+"""PostgreSQL 18.6 crashes on such a key of a partition, and may not recover if unlogged tables were rolled back."""
 UNSPECIFIED: Final = "SQL leaves the result open"
 _BEGIN: Final = Statement(sql("BEGIN"))
 _ROLLBACK: Final = Statement(sql("ROLLBACK"))
@@ -160,6 +163,8 @@ class GrammarTrial(Trial):
 
     def _refusal(self, case: Case) -> Reply | None:
         """Run a case on PostgreSQL alone, undo it, and return its error if it has one."""
+        if _KNOWN_CRASH.search(" ".join(map(str, case.derivations))):
+            return Reply(_CONNECTION_LOST)
         postgres = self.servers.postgres
         postgres.query(f"BEGIN; SET LOCAL statement_timeout = {PATIENCE_MS}")
         replies = (postgres.send(*statement.written()) for statement in case.statements())

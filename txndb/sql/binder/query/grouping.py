@@ -24,7 +24,6 @@ from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.plan.expr import (
     OUTER_PARAM,
     Aggregate,
-    Call,
     Case,
     Col,
     Const,
@@ -32,7 +31,7 @@ from txndb.sql.plan.expr import (
     ExprIndex,
     Grouping,
     Param,
-    Untyped,
+    SetCall,
     WindowCall,
     columns_of,
     is_volatile,
@@ -103,12 +102,13 @@ def group(
             return aggregate_cols[aggregate_places[node]]
         if isinstance(node, Grouping):
             return grouping_cols[groupings.index(node)] if grouping_cols else Const(node.type, 0)
-        if isinstance(node, Const | Param) or (sets and _is_typed_literal(node)):
-            is_outer_column = isinstance(node, Param) and node.index >= OUTER_PARAM
-            if not (sets and (is_outer_column or any(node is key for key in keys))):
-                return node
+        if isinstance(node, Const | Param) and not sets:
+            return node
         at = key_places.get(node)
-        return key_cols[at] if at is not None else None
+        if at is None:
+            return None
+        is_equal_constant = sets and _is_constant(node) and not any(node is key for key in keys)
+        return node if is_equal_constant else key_cols[at]
 
     rewritten = transform_all(exprs, replace)
     # Subqueries read their outer aggregates, and the keys, which grouping sets output under new column ids.
@@ -126,9 +126,12 @@ def group(
     return binder.take_applies(made), rewritten[:count]
 
 
-def _is_typed_literal(node: Expr) -> bool:
-    """Whether an expression is a literal that is converted only when the statement runs, as a date is."""
-    return isinstance(node, Call) and node.cast and isinstance(node.args[0], Untyped)
+def _is_constant(expr: Expr) -> bool:
+    """Whether an expression has one value in the whole statement, as a literal, a parameter or CURRENT_DATE has."""
+    return not is_volatile(expr) and not any(
+        isinstance(node, Col | SetCall) or (isinstance(node, Param) and node.index >= OUTER_PARAM)
+        for node in walk(expr)
+    )
 
 
 def as_output(key: Expr, outputs: list[Expr]) -> Expr:
@@ -137,7 +140,7 @@ def as_output(key: Expr, outputs: list[Expr]) -> Expr:
     As in PostgreSQL, only that column is NULL in the sets that lack the key, and equal constants stay as they are. A
     key that names no column stands for the first one that equals it.
     """
-    is_constant = isinstance(key, Const | Param) or _is_typed_literal(key)
+    is_constant = isinstance(key, Param) or _is_constant(key)
     if not is_constant or any(key is output for output in outputs):
         return key
     return next((output for output in outputs if output == key), key)

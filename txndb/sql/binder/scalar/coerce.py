@@ -111,6 +111,9 @@ def coerce(st: BindContext, expr: Expr, target: SqlType, context: Coercion, *, p
         return MakeArray(
             target, tuple(coerce(st, item, inner, context, position=position) for item in expr.items)
         )
+    if source.category == "S" and _has_fields(target) and not st.binds_definition:
+        # The fields give a unit only to the number in a literal. Stored constraints keep the meaning that they had.
+        return coerce(st, coerce(st, expr, target.base, context, position=position), target, context)
     found = find_cast(source, target, context)
     if found is None and context == Coercion.EXPLICIT and is_user_range(source.oid):
         found = Cast(multiranges.of) if range_types(st.catalog, source.oid).multirange == target else None
@@ -214,9 +217,12 @@ def _check_lifted_string(inferred: SqlType | None, target: SqlType) -> None:
     that is used as two types, as in `'42' IN (id, code)`, and an interval with fields, as in `INTERVAL '1' DAY`, where
     the modifier gives the number its unit.
     """
-    has_fields = target.oid == INTERVAL.oid and interval.fields_of(target.typmod)
-    if has_fields or (inferred is not None and inferred.oid != target.oid):
+    if _has_fields(target) or (inferred is not None and inferred.oid != target.oid):
         raise LiteralNeededError
+
+
+def _has_fields(target: SqlType) -> bool:
+    return target.oid == INTERVAL.oid and bool(interval.fields_of(target.typmod))
 
 
 def _coerce_unknown(

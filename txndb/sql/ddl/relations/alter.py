@@ -133,7 +133,11 @@ async def _alter_index(c: DdlContext, node: ast.AlterTable) -> bool:
         if isinstance(action, ast.RenameTable):
             c.check_name_free(table.schema_id, action.new)
             index = replace(index, name=action.new)
-        elif isinstance(action, ast.SetOptions) and action.column is None and not table.strategy:
+        elif (
+            isinstance(action, ast.SetOptions)
+            and action.column is None
+            and (action.tablespace is not None or not table.strategy)
+        ):
             index = with_parameters(c, index, action)
         else:
             raise sql_error(

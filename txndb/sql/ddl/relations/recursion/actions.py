@@ -124,7 +124,8 @@ class AlterRecursion:
                 self._must_own(table, name, parents_with_check)
                 await self._apply_to_hierarchy(table, action)
             case ast.ValidateConstraint(name=name) if name in inheritable_checks(table):
-                self._refuse_only(table)
+                if not inheritable_checks(table)[name].valid:
+                    self._refuse_only(table)
                 await self._apply_to_hierarchy(table, action)
             case ast.AddConstraint():
                 await self._add_constraint(table, action)
