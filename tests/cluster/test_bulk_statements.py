@@ -12,6 +12,7 @@ from txndb.errors import SqlError
 from txndb.sql.ddl.index_data import backfill
 from txndb.sql.ddl.integrity import distinct_rows
 from txndb.sql.ddl.integrity.distinct_rows import DistinctRows
+from txndb.txn.buffer import sorter
 from txndb.txn.buffer.key_set import KeySet
 from txndb.txn.commit import write_set
 
@@ -159,3 +160,31 @@ def test_unique_index_on_random_values_looks_no_key_up_once_they_have_spilled(wo
         f"Key (token)=({md5(b'1').hexdigest()}) is duplicated.",
     )
     assert sum(counts) <= 4 * backfill.PAGE_ROWS
+
+
+@pytest.mark.parametrize(
+    ("key", "is_written_at_once"),
+    [("id", True), ("id - id % 97 / 96 * 90", True), ("-id", False), ("id * 389 % 601", False)],
+)
+def test_only_ascending_entries_are_written_before_the_scan_has_ended(
+    world, monkeypatch, key, is_written_at_once
+):
+    monkeypatch.setattr(backfill, "BUFFERED_ROWS_MAX", 100)
+    monkeypatch.setattr(backfill, "SORTED_ROWS", 100)
+    monkeypatch.setattr(sorter, "NODE_WRITES_MAX", 50)
+    world.at(
+        1,
+        "CREATE TABLE t (id int PRIMARY KEY, v int)",
+        f"INSERT INTO t SELECT id, {key} FROM generate_series(1, {ROWS}) id",
+    )
+    sorted_counts = []
+    add = sorter.Sorter.add
+
+    async def counted(self, writes):
+        sorted_counts.append(len(writes))
+        await add(self, writes)
+
+    monkeypatch.setattr(sorter.Sorter, "add", counted)
+    world.at(1, "CREATE INDEX ON t (v)")
+    assert sum(sorted_counts) < 10 if is_written_at_once else sum(sorted_counts) == ROWS
+    assert world.at(2, "INSPECT TABLE t") == []

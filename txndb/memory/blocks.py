@@ -38,7 +38,9 @@ class BlockFile(Generic[T]):
         return BlockRef(await self._scratch.write(data), len(data), crc32(data))
 
     def write_now(self, value: T) -> BlockRef:
-        data = self._encode(value)
+        return self.write_encoded_now(self._encode(value))
+
+    def write_encoded_now(self, data: bytes) -> BlockRef:
         return BlockRef(self._scratch.write_now(data), len(data), crc32(data))
 
     async def read(self, ref: BlockRef) -> T:

@@ -33,7 +33,7 @@ from txndb.sql.replication import epochs, slots, sorting
 from txndb.sql.session.advisory import table as advisory
 from txndb.sql.workers import concurrent_index
 from txndb.storage import changes, extents, recent_changes, version_files
-from txndb.txn.buffer import sorted_run, spilled, write_buffer
+from txndb.txn.buffer import sorted_run, sorter, spilled, write_buffer
 from txndb.txn.commit import committer, write_set
 from txndb.txn.locks import escalation, locking
 from txndb.txn.rounds import Rounds
@@ -50,6 +50,9 @@ SMALL: Final = (
     Variant(locking_reads, "RUN_MIN", 2),
     Variant(backfill, "BUFFERED_ROWS_MAX", 1),
     Variant(backfill, "CHUNK_ROWS", 1),
+    Variant(backfill, "SORTED_ROWS", 4),
+    Variant(sorter, "RUN_WRITES_MAX", 3),
+    Variant(sorter, "NODE_WRITES_MAX", 1),
     Variant(garbage, "GARBAGE_CHUNK_KEYS", 2),
     Variant(concurrent_index, "STEP_ROWS", 2),
     Variant(changes, "PAGE_CHANGES_MAX", 2),

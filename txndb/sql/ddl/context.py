@@ -18,6 +18,7 @@ from txndb.encoding.locations import IndexLocation
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
+from txndb.resources.pool import Pool
 from txndb.sql.binder.scalar.variables import Variables
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import AclChecker
@@ -81,6 +82,7 @@ class DdlContext:
     """The state of a running DDL statement: its transaction, and the catalog with its changes so far."""
 
     kv: KV
+    pool: Pool
     _ids: IdAllocator
     txn: Txn
     x: ExecContext

@@ -37,7 +37,16 @@ async def ddl_context(
     run_plan = partial(_run_plan, session, block, attempt)
     info = session.context.info
     return DdlContext(
-        services.kv, services.ids, txn, x, info, services.virtual, session.env, run_plan, attempt
+        services.kv,
+        services.pool,
+        services.ids,
+        txn,
+        x,
+        info,
+        services.virtual,
+        session.env,
+        run_plan,
+        attempt,
     )
 
 

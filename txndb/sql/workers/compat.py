@@ -32,7 +32,7 @@ async def restore_without_job(session: Session, steps: RestoreSteps, block: Bloc
     selection = steps.select(context.catalog)
     ids = await assign_ids(selection, {}, context.new_storage_ids)
     if moved := moved_indexes(selection, ids):
-        async with IndexWriter(context.kv, context.txn, list(moved.values())) as writer:
+        async with IndexWriter(context.kv, context.txn, context.pool, list(moved.values())) as writer:
             await writer.flush()
             await steps.restore.copy(moved, lambda pages: gather(list(map(context.txn.ingest, pages))))
     await steps.publish(block, context, selection, ids)

@@ -62,6 +62,29 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Versions).decode
 
 
+class EncodedBlock(NamedTuple):
+    """A block as it is stored, with the keys that stay in memory."""
+
+    first_key: bytes
+    last_key: bytes
+    data: bytes
+
+
+def encode_blocks(versions: Versions) -> Iterator[EncodedBlock]:
+    """Divide versions into the blocks of a run."""
+    for first in range(0, len(versions.keys), BLOCK_WRITES_MAX):
+        yield from _halved_until_small(versions.between(first, first + BLOCK_WRITES_MAX))
+
+
+def _halved_until_small(versions: Versions) -> Iterator[EncodedBlock]:
+    keys = versions.keys
+    if len(keys) > 1 and sum(map(len, filter(None, versions.values))) > BLOCK_BYTES_MAX:
+        yield from _halved_until_small(versions.between(0, len(keys) // 2))
+        yield from _halved_until_small(versions.between(len(keys) // 2, len(keys)))
+    else:
+        yield EncodedBlock(keys[0], keys[-1], _encode(versions))
+
+
 def _fingerprints(keys: Iterable[bytes]) -> bytes:
     """Return two bytes of each key's hash. A key is absent if its bytes occur nowhere in those of a block's keys."""
     return array("I", map(crc32, keys)).tobytes()[::2]
@@ -104,16 +127,17 @@ class SortedRun:
             self._count(epoch, len(keys), bytes_of(writes))
         else:
             versions = self._interleave(layers)
-        self._write_blocks(versions)
+        self._write(encode_blocks(versions))
 
     def append_keys(self, keys: list[bytes]) -> None:
         """Add keys without values in epoch 0. They must ascend, and be above all earlier ones."""
-        self._count(0, len(keys), sum(map(len, keys)))
-        self._write_blocks(Versions(keys, [None] * len(keys), 0))
+        blocks = encode_blocks(Versions(keys, [None] * len(keys), 0))
+        self.append_blocks(blocks, len(keys), sum(map(len, keys)))
 
-    def _write_blocks(self, versions: Versions) -> None:
-        for first in range(0, len(versions.keys), BLOCK_WRITES_MAX):
-            self._write(versions.between(first, first + BLOCK_WRITES_MAX))
+    def append_blocks(self, blocks: Iterable[EncodedBlock], key_count: int, size_bytes: int) -> None:
+        """Add blocks of epoch 0, whose keys are above all earlier ones."""
+        self._count(0, key_count, size_bytes)
+        self._write(blocks)
 
     def _interleave(self, layers: Layers) -> Versions:
         seen_keys: set[bytes] = set()
@@ -139,16 +163,12 @@ class SortedRun:
         self.lowest_epoch = min(self.lowest_epoch, epoch)
         self.highest_epoch = max(self.highest_epoch, epoch)
 
-    def _write(self, versions: Versions) -> None:
-        keys = versions.keys
-        if len(keys) > 1 and sum(map(len, filter(None, versions.values))) > BLOCK_BYTES_MAX:
-            self._write(versions.between(0, len(keys) // 2))
-            self._write(versions.between(len(keys) // 2, len(keys)))
-            return
-        self._blocks.append(self._file.write_now(versions))
-        self._first_keys.append(keys[0])
-        self._last_keys.append(keys[-1])
-        self.index_bytes += BLOCK_MEMORY_BYTES + len(keys[0]) + len(keys[-1])
+    def _write(self, blocks: Iterable[EncodedBlock]) -> None:
+        for first_key, last_key, data in blocks:
+            self._blocks.append(self._file.write_encoded_now(data))
+            self._first_keys.append(first_key)
+            self._last_keys.append(last_key)
+            self.index_bytes += BLOCK_MEMORY_BYTES + len(first_key) + len(last_key)
 
     def rollback_to(self, epoch: int) -> None:
         """Hide the versions from an epoch on."""

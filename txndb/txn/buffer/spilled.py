@@ -72,10 +72,14 @@ class SpilledWrites:
 
     def add(self, layers: Layers, open_epochs: Sequence[int]) -> None:
         """Store the newest writes as a run. If that fails, none of them is stored."""
+        self.add_run(lambda run: run.append(layers), open_epochs)
+
+    def add_run(self, fill: Callable[[SortedRun], None], open_epochs: Sequence[int]) -> None:
+        """Like `add`, but let `fill` write the new run."""
         self._start_merges(open_epochs)
         run = SortedRun(self._open_scratch(), level=0)
         try:
-            run.append(layers)
+            fill(run)
         except BaseException:
             run.close()
             raise

@@ -16,7 +16,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import chain
-from operator import itemgetter
+from operator import gt, itemgetter
 from typing import Any
 
 from msgspec.structs import replace
@@ -28,6 +28,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.ranges import api
 from txndb.releases.versions import Since
 from txndb.resources.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
+from txndb.resources.pool import Pool
 from txndb.sql.binder.modify.dml import default_of
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, rowid_key, table_fields
 from txndb.sql.catalog.key_versions import without_key_version
@@ -53,7 +54,7 @@ from txndb.sql.executor.table import IndexCodec, Row, TableCodec
 from txndb.sql.executor.writes.writer import size_check, value_text
 from txndb.sql.types.context import EvalContext
 from txndb.txn.api import KV, ReadView, Span, Txn
-from txndb.txn.buffer.write_buffer import UNLIMITED, WriteBuffer
+from txndb.txn.buffer.sorter import Sorter
 from txndb.txn.commit.write_set import split_into_entries
 from txndb.txn.gather import gather
 from txndb.txn.run import run
@@ -64,6 +65,8 @@ INGESTED_ROWS = 1000
 """The number of index entries in one Raft log entry. Other transactions wait about 3 ms while a replica applies it."""
 SORTED_ROWS = 16_000
 """The number of entries that are sorted together before they are written. Sorting them takes about 10 ms."""
+SAMPLED_ROWS = 100
+"""This many of those entries tell whether the keys of an index arrive in order."""
 PAGE_ROWS = 500
 """The number of rows whose index entries are built in one batch."""
 CHUNKS_SENT = 2
@@ -86,7 +89,7 @@ class IndexWriter:
     sorted in scratch files, and written at the end.
     """
 
-    def __init__(self, kv: KV, txn: Txn, indexes: Sequence[IndexLocation]) -> None:
+    def __init__(self, kv: KV, txn: Txn, pool: Pool, indexes: Sequence[IndexLocation]) -> None:
         self.kv = kv
         self.txn = txn
         self._indexes = indexes
@@ -100,10 +103,7 @@ class IndexWriter:
         self._writing: asyncio.Task[None] | None = None
         self._highest_keys: dict[Span, bytes] = {}
         """The highest key that was sent for each span of an index."""
-        self._out_of_order = WriteBuffer(UNLIMITED, txn.memory, txn.attempt_id)
-
-    def __del__(self) -> None:
-        self._out_of_order.close()  # The client of a COPY may just disconnect.
+        self._out_of_order = Sorter(txn.memory, txn.attempt_id, pool)
 
     async def write(self, writes: list[Write]) -> None:
         """Buffer entries, flushing as needed. Raise 54000 for an entry that is too large, as INSERT would."""
@@ -140,26 +140,36 @@ class IndexWriter:
         self.pending = []
         self.pending_bytes = 0
         if self.owned:
-            in_order = self._set_aside_out_of_order(sorted(pending, key=_KEY))
+            in_order, out_of_order = self._divide_by_order(pending)
+            await self._out_of_order.add(out_of_order)
             await self._written()
             self._writing = asyncio.create_task(self._ingest([in_order]))
         else:
             await ingest_batch(self.kv, pending)
 
-    def _set_aside_out_of_order(self, writes: list[Write]) -> list[api.Write]:
-        """Return those of the sorted entries that lie above all earlier ones of their index, and keep the others."""
+    def _divide_by_order(self, writes: list[Write]) -> tuple[list[api.Write], list[Write]]:
+        """Return the entries that can be written now, in key order, and the others.
+
+        The former lie above all earlier ones of their index. If its keys arrive in no order, none is written now,
+        because the later ones would have to be stored among them.
+        """
+        is_shuffled = _shuffled_spans(writes)
+        if is_shuffled and all(is_shuffled.values()):
+            return [], writes
         in_order: list[api.Write] = []
+        out_of_order: list[Write] = []
+        writes = sorted(writes, key=_KEY)
         while writes:
-            index_span = index_span_of(writes[0][0])
-            assert index_span is not None
-            end = bisect_left(writes, index_span[1], key=_KEY)
-            first = bisect_left(writes, self._highest_keys.get(index_span, b""), key=_KEY)
-            self._out_of_order.put_all(dict(writes[:first]))
+            span = _span_of(writes[0][0])
+            end = bisect_left(writes, span[1], key=_KEY)
+            lowest_key = span[1] if is_shuffled.get(span) else self._highest_keys.get(span, b"")
+            first = bisect_left(writes, lowest_key, key=_KEY)
+            out_of_order += writes[:first]
             if first < end:
                 in_order += writes[first:end]
-                self._highest_keys[index_span] = writes[end - 1][0]
+                self._highest_keys[span] = writes[end - 1][0]
             writes = writes[end:]
-        return in_order
+        return in_order, out_of_order
 
     async def _ingest(self, sorted_pages: Iterable[list[api.Write]]) -> None:
         chunks = split_into_entries(sorted_pages, min(CHUNK_ROWS, INGESTED_ROWS), by_index=True)
@@ -206,7 +216,7 @@ class IndexWriter:
             if self.pending:
                 await self.flush()
             await self._written()
-            await self._ingest(self._out_of_order.sorted_pages())
+            await self._ingest(await self._out_of_order.finish())
         finally:
             self.abandon()
         try:
@@ -218,6 +228,20 @@ class IndexWriter:
             raise
         for key, _ in self._marks:
             self.txn.delete(key)
+
+
+def _span_of(key: bytes) -> Span:
+    span = index_span_of(key)
+    assert span is not None
+    return span
+
+
+def _shuffled_spans(writes: list[Write]) -> dict[Span, bool]:
+    """Return for the index spans in a sample of entries whether more than a quarter of their keys descend."""
+    samples: dict[Span, list[bytes]] = {}
+    for key, _ in writes[:: len(writes) // SAMPLED_ROWS + 1]:
+        samples.setdefault(_span_of(key), []).append(key)
+    return {span: 4 * sum(map(gt, keys, keys[1:])) > len(keys) for span, keys in samples.items()}
 
 
 def _size(write: Write) -> int:
@@ -384,7 +408,7 @@ async def backfill_index(c: DdlContext, table: TableDesc, index: IndexDesc) -> N
             await writer.write(entries.of(await complete(rows[at : at + PAGE_ROWS])))
             await asyncio.sleep(0)
 
-    async with IndexWriter(c.kv, c.txn, [table.location_of(index)]) as writer:
+    async with IndexWriter(c.kv, c.txn, c.pool, [table.location_of(index)]) as writer:
         await each_row(c, codec, fill)
         await entries.check_remaining()
 
@@ -422,7 +446,7 @@ async def rewrite_table(
             await asyncio.sleep(0)
 
     await c.concurrency.before_locking_rows(c.catalog, (old.id,), rewrites=True)
-    async with IndexWriter(c.kv, c.txn, new.locations) as writer:
+    async with IndexWriter(c.kv, c.txn, c.pool, new.locations) as writer:
         await each_row(c, source, fill)
         await entries.check_remaining()
         c.discard(old, *old.all_indexes)

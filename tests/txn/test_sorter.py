@@ -1,0 +1,100 @@
+"""A sorter gives the same writes in key order, wherever its runs are sorted and however often they are merged."""
+
+import asyncio
+from random import Random
+
+import pytest
+
+from txndb.errors import DiskFullError
+from txndb.memory.budget import MemoryBudget, MemoryScratch
+from txndb.resources.limits import NodeLimits
+from txndb.resources.pool import InlinePool
+from txndb.server.pool.core import WORKER_BYTES, ProcessPool
+from txndb.txn.buffer import sorted_run, sorter, spilled
+from txndb.txn.buffer.sorter import Sorter
+
+
+def random_writes(rng, count):
+    keys = {b"\x10" + rng.randbytes(rng.randint(1, 6)) for _ in range(count)}
+    return [(key, bytes(rng.choice((0, 5, 300)))) for key in rng.sample(sorted(keys), len(keys))]
+
+
+async def sort(rng, budget, pool, writes):
+    sorting = Sorter(budget, None, pool)
+    position = 0
+    while position < len(writes):
+        count = rng.randrange(60)
+        await sorting.add(writes[position : position + count])
+        position += count
+    result = [write for page in await sorting.finish() for write in page]
+    sorting.close()
+    return result
+
+
+@pytest.fixture
+def small_runs(monkeypatch):
+    monkeypatch.setattr(sorter, "RUN_WRITES_MAX", 100)
+    monkeypatch.setattr(sorter, "NODE_WRITES_MAX", 30)
+    monkeypatch.setattr(sorted_run, "BLOCK_WRITES_MAX", 8)
+    monkeypatch.setattr(spilled, "MERGED_RUNS", 3)
+
+
+@pytest.mark.usefixtures("small_runs")
+def test_writes_leave_in_key_order_and_nothing_stays_behind():
+    for seed in range(30):
+        rng = Random(seed)
+        budget = MemoryBudget(NodeLimits(write_buffer_bytes=rng.choice((1, 3_000, 1 << 20))))
+        writes = random_writes(rng, rng.choice((0, 1, 25, 40, 1_000)))
+        assert asyncio.run(sort(rng, budget, InlinePool(), writes)) == sorted(writes)
+        assert not budget.bytes and not budget.scratch_bytes
+
+
+@pytest.mark.process
+@pytest.mark.usefixtures("small_runs")
+def test_worker_sorts_the_runs():
+    async def work():
+        budget = MemoryBudget(working_bytes=4 * WORKER_BYTES)
+        pool = ProcessPool(budget, pytest.fail)
+        try:
+            assert await sort(rng, budget, pool, writes) == sorted(writes)
+            assert pool.workers
+        finally:
+            await pool.close()
+
+    rng = Random(1)
+    writes = random_writes(rng, 1_000)
+    asyncio.run(work())
+
+
+def test_few_writes_need_no_scratch_file_and_a_full_disk_fails_more(monkeypatch):
+    def refuse(*_, **__):
+        raise DiskFullError("no disk space is left for temporary files")
+
+    monkeypatch.setattr(MemoryScratch, "write_now", refuse)
+    rng = Random(2)
+    budget = MemoryBudget()
+    writes = random_writes(rng, 200)
+    assert asyncio.run(sort(rng, budget, InlinePool(), writes)) == sorted(writes)
+    monkeypatch.setattr(sorter, "NODE_WRITES_MAX", 30)
+    with pytest.raises(DiskFullError):
+        asyncio.run(sort(rng, budget, InlinePool(), writes))
+
+
+@pytest.mark.usefixtures("small_runs")
+def test_closing_cancels_the_run_that_is_being_sorted():
+    class StuckPool(InlinePool):
+        def run(self, task):
+            answers.append(asyncio.get_running_loop().create_future())
+            return answers[-1]
+
+    async def work():
+        sorting = Sorter(budget, None, StuckPool())
+        await sorting.add(random_writes(Random(3), 100))
+        assert budget.pinned_bytes
+        sorting.close()
+
+    answers = []
+    budget = MemoryBudget()
+    asyncio.run(work())
+    assert [answer.cancelled() for answer in answers] == [True]
+    assert not budget.bytes
