@@ -96,6 +96,10 @@ class _Target(msgspec.Struct):
         """Return whether this select list item has the same syntax as `node`. A star or field access never matches."""
         return self.node == node and not isinstance(node, ast.Star | ast.FieldSelect)
 
+    def equals(self, other: _Target) -> bool:
+        """Return whether two items are the same expression. Subqueries are compared by their syntax."""
+        return self.expr == other.expr or self.is_written(other.node)
+
 
 class QueryBinder:
     """Binds the queries of one statement."""
@@ -416,7 +420,7 @@ def _output_index(node: ast.Expr, targets: list[_Target], clause: str) -> int | 
     """Return the index of the select list item that a key such as `ORDER BY 2` or `ORDER BY alias` names, or None."""
     if isinstance(node, ast.ColumnRef) and len(node.parts) == 1:
         same = [at for at, target in enumerate(targets) if target.name == node.parts[0]]
-        if same and all(targets[at].expr == targets[same[0]].expr for at in same):
+        if same and all(targets[at].equals(targets[same[0]]) for at in same):
             return same[0]  # A name is not ambiguous if all its items are equal.
     probes = [Col(t.expr.type, -1 - i) for i, t in enumerate(targets)]
     column = output_column(node, [t.name for t in targets], probes, clause)
