@@ -28,8 +28,9 @@ _PATTERNS: Final = {
         r"(42\w+ instead of success|other column types): .*(WITH .* AS|UPDATE(?=.*RETURNING)) .*"
         r"(?P<parameter>\$\d+)\b.*(?P=parameter)\b"
     ),
-    "a subquery in GROUP BY is matched by its syntax": (
+    "a subquery as a key is matched by its syntax": (
         r"42803 instead of success: .*(GROUP BY .*\(SELECT |(?i:grouping)\(.*\(SELECT .* GROUP BY )"
+        r"|42P10 instead of success: .*SELECT DISTINCT .*\(SELECT .* ORDER BY .*\(SELECT "
     ),
     "ORDER BY follows the parenthesized query of JSON_ARRAY": (
         r"42601 instead of success: JSON_ARRAY is not an aggregate function .*\(\(.*\) ORDER BY "
