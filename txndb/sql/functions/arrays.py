@@ -311,6 +311,8 @@ def slice_setter(pattern: Pattern) -> Callable[..., list[Datum] | None]:
         flat = elements(items)
         if len(flat) < math.prod(high - low + 1 for low, high in bounds):
             raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "source array too small")
+        if not value and any(low > high for low, high in bounds):
+            return []
         if not value:
             return with_bounds(
                 _shaped(iter(flat), [high - low + 1 for low, high in bounds]), [b[0] for b in bounds]
