@@ -51,7 +51,7 @@ _PATTERNS: Final = {
     ),
     "an index cannot have the same column twice": r"0A000 instead of success: a column appears twice in the index",
     "all fields of compared rows must have comparable types": (
-        r"42804 instead of success: cannot compare dissimilar column types"
+        r"42804 instead of success: cannot compare (dissimilar column types|record types with .*ARRAY\[\()"
         r"|42883 instead of success: operator does not exist: .*WITHIN GROUP \(ORDER BY \("
     ),
     "a default of SQL/JSON cannot read an outer column or have a subquery": (
