@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from txndb.errors import DiskFullError
-from txndb.memory.budget import MemoryBudget, MemoryScratch
+from txndb.memory.budget import MemoryBudget, MemoryKind, MemoryScratch
 from txndb.resources.limits import NodeLimits
 from txndb.resources.pool import InlinePool
 from txndb.server.pool.core import WORKER_BYTES, ProcessPool
@@ -90,7 +90,7 @@ def test_closing_cancels_the_run_that_is_being_sorted():
     async def work():
         sorting = Sorter(budget, None, StuckPool())
         await sorting.add(random_writes(Random(3), 100))
-        assert budget.pinned_bytes
+        assert budget.spillable_bytes
         sorting.close()
 
     answers = []
@@ -98,3 +98,12 @@ def test_closing_cancels_the_run_that_is_being_sorted():
     asyncio.run(work())
     assert [answer.cancelled() for answer in answers] == [True]
     assert not budget.bytes
+
+
+def test_sorter_spills_when_others_have_pinned_nearly_all_memory():
+    budget = MemoryBudget(working_bytes=2 << 20)
+    budget.open(MemoryKind.SETTINGS, 1).pin(budget.working_bytes - 100_000)
+    rng = Random(4)
+    writes = random_writes(rng, 8_000)
+    assert asyncio.run(sort(rng, budget, InlinePool(), writes)) == sorted(writes)
+    assert budget.spills and not budget.refusals

@@ -65,7 +65,9 @@ class Sorter:
         self._spilled = SpilledWrites(self._open_scratch, filter_bytes_max=0)
         self._batches: list[bytes] = []
         self._write_count = 0
+        self._gathered_bytes = 0
         self._sorting: asyncio.Future[EncodedRun] | None = None
+        self._sorting_bytes = 0
 
     def __del__(self) -> None:
         self._release()  # The client of a COPY may just disconnect.
@@ -76,20 +78,24 @@ class Sorter:
             return
         self._batches.append(_pack(writes))
         self._write_count += len(writes)
-        size_bytes = self._reservation.spillable_bytes + len(self._batches[-1])
-        must_spill = self._reservation.resize(size_bytes)
+        self._gathered_bytes += len(self._batches[-1])
         writes_max = RUN_WRITES_MAX if self._pool.has_workers() else NODE_WRITES_MAX
-        if must_spill or size_bytes >= RUN_BYTES_MAX or self._write_count >= writes_max:
+        if self._must_spill() or self._gathered_bytes >= RUN_BYTES_MAX or self._write_count >= writes_max:
             await self._begin_run()
+            if self._must_spill():
+                await self._store_run()
+
+    def _must_spill(self) -> bool:
+        """Count the writes in memory, and return whether the budget wants them in a scratch file."""
+        return self._reservation.resize(self._gathered_bytes + self._sorting_bytes)
 
     async def _begin_run(self) -> None:
         await self._store_run()
-        self._reservation.pin(self._spilled.memory_bytes + self._reservation.spillable_bytes)
-        self._reservation.resize(0)
         task = partial(encode_run, self._batches)
-        is_small = self._write_count <= NODE_WRITES_MAX and sum(map(len, self._batches)) < RUN_BYTES_MAX
+        is_small = self._write_count <= NODE_WRITES_MAX and self._gathered_bytes < RUN_BYTES_MAX
+        self._sorting_bytes = self._gathered_bytes
         self._batches = []
-        self._write_count = 0
+        self._write_count = self._gathered_bytes = 0
         if is_small:  # Starting a worker would take longer.
             await self._store(task())
         else:
@@ -109,6 +115,8 @@ class Sorter:
             run.append_blocks(encoded.blocks, encoded.key_count, encoded.size_bytes)
 
         spilled.add_run(fill, open_epochs=())
+        self._sorting_bytes = 0
+        self._reservation.resize(self._gathered_bytes)
         self._reservation.pin(spilled.memory_bytes)
         while spilled.is_merging:
             spilled.advance_merges(MERGE_STEP_BYTES)
