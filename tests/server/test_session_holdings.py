@@ -348,3 +348,16 @@ def test_shortage_of_scratch_space_falls_on_the_role_with_the_most(
     error = last_words(holder)
     assert (error["S"], error["C"]) == ("FATAL", "53100")
     assert "temporary files" in error["D"]
+
+
+@pytest.mark.parametrize(("max_rows", "code", "stored_count"), [(1000, "53200", 0), (5, "", 1200)])
+def test_statement_whose_returned_rows_do_not_fit_does_not_commit(
+    server: Server, max_rows: int, code: str, stored_count: int
+) -> None:
+    client = server.client("root")
+    client.query("CREATE TABLE returned (i int PRIMARY KEY)")
+    insert = "INSERT INTO returned SELECT generate_series(1, 1200) RETURNING repeat('x', 6000) || i"
+    request = frontend.parse("", insert) + frontend.bind("", "", []) + frontend.execute("", max_rows)
+    outcome = _add(client, request), len(client.query("TABLE returned"))
+    client.query("DROP TABLE returned")
+    assert outcome == (code, stored_count)

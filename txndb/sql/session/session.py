@@ -723,7 +723,9 @@ class Session:
         node = self.planner.node(source)
         if not final and self.transactions.current is None and not opens_no_implicit_block(node):
             self.transactions.open_implicit()
-        if max_rows and isinstance(node, ast.Query):
+        # Many rows of RETURNING may not fit into memory, which must be noticed before the statement commits.
+        commits_many_rows = max_rows > 1 and portal.columns and self.transactions.current is None
+        if max_rows and isinstance(node, PLANNED if commits_many_rows else ast.Query):
             return await self._run(source, portal.params, portal, max_rows)
         portal.done = True
         if isinstance(node, ast.Execute):  # the name may mean another statement by now
