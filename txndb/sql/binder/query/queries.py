@@ -427,6 +427,12 @@ def _output_index(node: ast.Expr, targets: list[_Target], clause: str) -> int | 
     return None if column is None else -1 - column.id
 
 
+def _sort_key_as_output(key: Expr, outputs: list[Expr]) -> Expr:
+    """Let a constant in ORDER BY or DISTINCT ON stand for the first of `outputs` that equals it."""
+    value = sorted_value(key)
+    return transform(key, lambda node: as_output(value, outputs) if node is value else None)
+
+
 def _has_subquery(syntax: object) -> bool:
     return any(isinstance(node, ast.Query) for node in nodes_in(syntax))
 
@@ -624,7 +630,10 @@ class SelectBinder:
         exprs = [target.expr for target in targets] + exprs[len(targets) :]  # a key may have become text
         if sets is not None:
             keys = [as_output(key, exprs[: len(targets)]) for key in keys]
-            exprs = with_window_keys_as_outputs(exprs, [*exprs[: len(targets)], *keys])
+            outputs = [*exprs[: len(targets)], *keys]
+            sort_keys = slice(len(targets), len(exprs) - (self.select.having is not None))
+            exprs[sort_keys] = [_sort_key_as_output(key, outputs) for key in exprs[sort_keys]]
+            exprs = with_window_keys_as_outputs(exprs, outputs)
         if resolver := self.st.resolving(self.select):
             bound = {node: node for node in reversed(nodes)}  # Each key maps to its first occurrence.
             resolver.duplicates |= {
