@@ -41,6 +41,9 @@ _PATTERNS: Final = {
     "PostgreSQL skips the frame of a ranking function": (
         r"22\w+ instead of success: frame \w+ offset .*(rank|ntile|row_number|cume_dist)\("
     ),
+    "the order in which an empty window numbers the rows of another window is open": (
+        r"other rows: .*( OVER (?!\(\)).*row_number\(\) OVER \(\)|row_number\(\) OVER \(\).* OVER (?!\(\)))"
+    ),
     "ALTER INDEX has only the actions for indexes": r"42601 instead of success: .*ALTER INDEX",
     "the key words of PostgreSQL 16 to 18 are not quoted": (
         r"other rows: .*(TABLE|TO|INDEX|EXISTS|TEMP|TEMPORARY|UNLOGGED) (json_\w+|merge_action)"

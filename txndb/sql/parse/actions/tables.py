@@ -14,7 +14,7 @@ from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, index_sto
 from txndb.sql.parse.actions.objects import sequence_definition
 from txndb.sql.parse.actions.words import key_words
 from txndb.sql.parse.ast.partitions import PartitionBy
-from txndb.sql.parse.tokens import Token
+from txndb.sql.parse.tokens import Token, tokenize
 
 _LIKE_PARTS: Final = keywords.words(
     "COMMENTS COMPRESSION CONSTRAINTS DEFAULTS GENERATED IDENTITY INDEXES STATISTICS STORAGE"
@@ -197,8 +197,9 @@ def create_domain(
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED, "specifying constraint deferrability not supported for domains"
         )
-    constraints = tuple(one for one in items or () if isinstance(one, ast.Constraint))
-    return ast.CreateDomain(name, type_, constraints, _collation(items or []), pos=pos)
+    items = _with_collation_after_default(ctx, items or [])
+    constraints = tuple(one for one in items if isinstance(one, ast.Constraint))
+    return ast.CreateDomain(name, type_, constraints, _collation(items), pos=pos)
 
 
 def create_table(
@@ -295,6 +296,34 @@ def _collation(items: list[Any]) -> ast.Name | None:
     return collations[0] if collations else None
 
 
+def _with_collation_after_default(ctx: ParseContext, items: list[Any]) -> list[Any]:
+    """Give the column the COLLATE clause that follows its default, which the grammar reads as a part of that."""
+    if any(isinstance(item, Collation) for item in items):
+        return items
+    for at, item in enumerate(items):
+        if isinstance(item, ast.DefaultValue):
+            expr, clause = _without_last_collate(item.expr)
+            if clause is not None and not _has_open_parenthesis(ctx.sql[item.pos - 1 : clause.pos - 1]):
+                collation = column_collate(ctx, clause.pos, clause.collation)
+                return [*items[:at], msgspec.structs.replace(item, expr=expr), collation, *items[at + 1 :]]
+    return items
+
+
+def _without_last_collate(expr: ast.Expr) -> tuple[ast.Expr, ast.Collate | None]:
+    """Separate the COLLATE clause of an expression's last operand, if that has one."""
+    if isinstance(expr, ast.Collate):
+        return expr.arg, expr
+    if isinstance(expr, ast.Binary):
+        right, clause = _without_last_collate(expr.right)
+        return msgspec.structs.replace(expr, right=right), clause
+    return expr, None
+
+
+def _has_open_parenthesis(text: str) -> bool:
+    words = [text[token.start : token.end] for token in tokenize(text)]
+    return words.count("(") > words.count(")")
+
+
 def column_def(
     ctx: ParseContext,
     pos: int,
@@ -304,9 +333,9 @@ def column_def(
     compression: str | None,
     items: list[Any] | None,
 ) -> ast.ColumnDef:
-    constraints = _constraints(items or [])
+    items = _with_collation_after_default(ctx, items or [])
     return ast.ColumnDef(
-        name.value, type_, constraints, _collation(items or []), storage, compression, pos=pos
+        name.value, type_, _constraints(items), _collation(items), storage, compression, pos=pos
     )
 
 
