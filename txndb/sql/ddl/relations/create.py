@@ -205,10 +205,7 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
         table.inherit(parents)
     for like, source in sources:
         _copy_constraints(table, like, source)
-    for column in node.columns:
-        for constraint in table_constraints(column):
-            _add_constraint(table, constraint)
-    for constraint in node.constraints:
+    for constraint in _constraints_as_written(node):
         _add_constraint(table, constraint)
     c.check_name_free(schema_id, name)
     keys = {index.name for index in (table.primary, *table.indexes) if index is not None}
@@ -356,6 +353,12 @@ def make_column(
             raise sql_error(SqlState.SYNTAX_ERROR, message, position=0 if serial else default.pos)
         made = replace(made, default=Draft(default.expr))
     return made, serial
+
+
+def _constraints_as_written(node: ast.CreateTable) -> list[ast.Constraint]:
+    """Return the constraints of a table and of its columns in the order that decides their generated names."""
+    of_columns = (one for column in node.columns for one in table_constraints(column))
+    return sorted((*of_columns, *node.constraints), key=lambda one: (not one.pos, one.pos))
 
 
 def table_constraints(definition: ast.ColumnDef) -> Iterator[ast.Constraint]:
