@@ -266,7 +266,11 @@ def test_advisory_locks_count_against_the_budget(server: Server) -> None:
     assert run(client, "SELECT count(pg_advisory_lock(g)) FROM generate_series(1, 100) g") == "53200"
 
 
-def test_notifications_that_do_not_fit_are_dropped_and_reported(server: Server) -> None:
+def test_notifications_that_do_not_fit_are_dropped_and_reported(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Each sending statement overdraws the full budget for a moment. A periodic check then would end the listener.
+    monkeypatch.setattr(server.budget, "relieve", lambda: None)
     listener = server.client()
     sender = server.client("root")
     listener.query("LISTEN c")
