@@ -751,7 +751,7 @@ class Session:
     async def _read_more(self, portal: Portal, max_rows: int) -> Result:
         try:
             await portal.read(max_rows)
-            # Outside a transaction the statement has committed, so it must not fail for want of memory.
+            # If no transaction is open, the statement has already committed, so it must not fail with 53200.
             return portal.answer(max_rows, may_refuse=self.transactions.current is not None)
         except TxndbError as error:
             await portal.close()
