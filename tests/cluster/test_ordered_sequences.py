@@ -68,8 +68,8 @@ def test_block_that_a_replaced_source_takes_for_other_sessions_serves_no_ordered
     assert world.draw(2) == [65]
     world.rejoin(3)
     assert world.at(3, UNORDERED, NEXT) == [(129,)]
-    # Node 3 becomes the source again if its connection to node 2 is not back yet.
-    assert world.draw(3, 2) in ([66, 67], [130, 131])
+    world.wait(0.3)  # Until its connection to node 2 is back, node 3 would become the source again.
+    assert world.draw(3) == [66]
 
 
 def test_callers_of_a_dead_source_wait_out_all_its_leases_together():
