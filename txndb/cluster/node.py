@@ -218,7 +218,7 @@ class Node:
                 )
             await check_sole_process(env, identity, members)
             await node._take_identity(fill_in_host(identity, members), fresh=False)
-            node.store.lifecycle.load()
+            node.store.load()
         return node
 
     async def _take_identity(
@@ -363,7 +363,7 @@ class Node:
         )
         await self._take_identity(identity, fresh=True, initial_data=initial_data)
         self.engine.extents.assume_no_garbage()
-        self.store.lifecycle.load()
+        self.store.load()
         self.placement.keeper.on_time()
 
     async def _acquire_identity(self, addresses: list[str]) -> None:
@@ -780,6 +780,7 @@ class Node:
             "txndb_transactions_open": float(len(self.transactions)),
             "txndb_raft_log_flushes_total": float(store.flush_loop.flush_count),
             "txndb_raft_entries_applied_total": float(store.flush_loop.applied_count),
+            "txndb_load_files_total": store.ingest_writer.file_count,
             "txndb_peers_connected": float(len(self.live_peers)),
             "txndb_disk_has_room": float(store.capacity.has_room),
             "txndb_write_stalled": float(store.capacity.is_stalled),
@@ -847,6 +848,11 @@ class Node:
             leftovers.append("the clock is not known to be within its bound (T1)")
         if self.store.resources.full_peers or not self.store.capacity.has_room:
             leftovers.append("the disk of this node or of a peer is reported full (P1)")
+        leftovers += [
+            f"range {range_id}: pending ingests (Z8)"
+            for range_id, slot in self.store.slots.items()
+            if slot.replica.state is not None and slot.replica.state.pending_ingests.queues
+        ]
         for replica in self.store.leaders():
             if replica.leaseholder is not None:
                 leftovers += [

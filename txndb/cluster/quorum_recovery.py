@@ -38,6 +38,7 @@ from txndb.ranges.state import (
     delete_records,
     delete_state,
 )
+from txndb.ranges.state.ingests import first_ingest_batch
 from txndb.releases.versions import Since
 from txndb.resources.limits import APPLY_BYTES_MAX
 from txndb.sql.catalog import descriptors
@@ -303,6 +304,10 @@ class QuorumRecovery:
         log.set_hard_state(term + LEAP, 0, commit)
         self._flush()
         while state.applied_index < log.last_index():
+            for queue in list(state.pending_ingests.queues.values()):
+                for ingest in list(queue.ingests):
+                    (entry,) = log.entries(ingest.index, ingest.index + 1)
+                    self._engine.write(first_ingest_batch(state, queue, entry))
             effects = apply_entries(
                 state, log.entries(state.applied_index + 1, log.last_index() + 1, APPLY_BYTES_MAX)
             )

@@ -234,6 +234,7 @@ class Raft:
         self._handed = applied
         self._defers_apply = False
         """Whether this follower keeps its committed entries for a later batch."""
+        self._is_apply_paused = False
         self._deferred_bytes = 0
         """The size of the entries that have arrived since some were last handed out."""
         self.stable = last
@@ -1576,7 +1577,7 @@ class Raft:
             or (
                 self._handed < self.commit
                 and self._restoring is None
-                and not (self._defers_apply or self.uninitialized)
+                and not (self._defers_apply or self.uninitialized or self._is_apply_paused)
             )
             or (self._restoring is not None and not self._restore_handed)
             or self._snapshots_wanted
@@ -1645,7 +1646,7 @@ class Raft:
         """Whether some entries are committed and locally durable, but have not been returned to the caller for
         applying.
         """
-        return self._handed < self.commit and self._handed < self.stable
+        return self._handed < self.commit and self._handed < self.stable and not self._is_apply_paused
 
     def take_committed(self) -> Sequence[Entry]:
         """Return a leader's committed, locally durable entries for applying, even while a Ready is outstanding.
@@ -1660,7 +1661,7 @@ class Raft:
 
     def _hand_out(self, last: int) -> Sequence[Entry]:
         """Return the next committed entries up to `last` for the driver to apply."""
-        if self._restoring is not None or self.uninitialized:
+        if self._restoring is not None or self.uninitialized or self._is_apply_paused:
             return ()
         first = self._handed + 1
         entries = self.log.entries(
@@ -1670,13 +1671,26 @@ class Raft:
             raise InternalError(f"replica {self.id}: committed entry {first} is not in the log")
         self._handed = entries[-1].index
         self._deferred_bytes = 0
-        if (
-            self._uncommitted_bytes
-        ):  # committed proposals of this leadership no longer count against the limit
+        if self._uncommitted_bytes:  # Committed proposals of this term no longer count against the limit.
             for entry in entries:
                 if entry.index > self._term_start and entry.kind == KIND_NORMAL:
                     self._uncommitted_bytes -= len(entry.data)
         return entries
+
+    def pause_applying(self, unapplied: Sequence[Entry]) -> None:
+        """Take back the last entries that were handed out, and hand out none until `resume_applying`."""
+        if self._restoring is not None or self.uninitialized:
+            return  # A snapshot replaces them.
+        self._is_apply_paused = True
+        self._handed = unapplied[0].index - 1
+        self.applied_to(self._handed)
+        if self.role is Role.LEADER:
+            for entry in unapplied:
+                if entry.index > self._term_start and entry.kind == KIND_NORMAL:
+                    self._uncommitted_bytes += len(entry.data)
+
+    def resume_applying(self) -> None:
+        self._is_apply_paused = False
 
     def _take_hard_state(self) -> HardState:
         self._persisted = (self.term, self.vote)

@@ -384,8 +384,8 @@ class LockSpan(msgspec.Struct, frozen=True, array_like=True, tag=17):
 class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=18):
     """Bulk-write keys that no reader can see yet, such as those of an index being built, without a commit protocol.
 
-    The writes take effect immediately and permanently. The answer is `Prepared`. Since cluster version 2, in which the
-    keys must be locked exclusively.
+    The writes take effect immediately and permanently. The answer is `Prepared`. Cluster versions 2 to 21 use it. In
+    version 2, the keys must be locked exclusively.
     """
 
     txn: TxnMeta
@@ -584,6 +584,30 @@ class Withdraw(msgspec.Struct, frozen=True, array_like=True, tag=42):
     end: bytes
 
 
+class PackedIngest(msgspec.Struct, frozen=True, array_like=True, tag=43):
+    """Bulk-write keys of one index that no reader can see yet, without a commit protocol. Since cluster version 22.
+
+    The answer `Prepared` says that the writes are permanent. Reads may miss them until a `FinishIngest` (rule Z8). The
+    answer `Declined` asks the sender to wait a moment.
+    """
+
+    at: Timestamp
+    lowest: bytes
+    highest: bytes
+    writes: bytes
+    """A list of `Write` in MessagePack, in key order, from `lowest` to `highest`."""
+
+
+class FinishIngest(msgspec.Struct, frozen=True, array_like=True, tag=44):
+    """Make all earlier ingests in [start, end) readable on every replica. Since cluster version 22.
+
+    The answer is `Ok`, or `Declined` while the leaseholder is still storing them.
+    """
+
+    start: bytes
+    end: bytes
+
+
 Request = (
     Get
     | Scan
@@ -619,6 +643,8 @@ Request = (
     | Escalate
     | Prefetch
     | Withdraw
+    | PackedIngest
+    | FinishIngest
 )
 LockingRequest = Get | Scan | LockSpan
 SnapshotRequest = Get | SnapshotGet | SnapshotScan | ReadIndex | ReadChanges
@@ -797,6 +823,7 @@ class BoundFixed(msgspec.Struct, frozen=True, array_like=True, tag=13):
 
 class Declined(msgspec.Struct, frozen=True, array_like=True, tag=14):
     """Answers a `OnePhase` or `Prepare` that could not lock its `unlocked` keys at once, or such a `Prefetch`.
+    It also answers a `PackedIngest` or `FinishIngest` that comes too early.
 
     If `exists` is set, the reason is instead that one of its `absent` keys has a value. Nothing was changed, but a
     delayed duplicate of the request may still succeed.

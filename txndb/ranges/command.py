@@ -158,7 +158,7 @@ class ClearCommand(msgspec.Struct, frozen=True, array_like=True, tag=20, gc=Fals
 
 
 class IngestCommand(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False):
-    """Write versions of keys that no reader can see yet. Since cluster version 2."""
+    """Write versions of keys that no reader can see yet. Cluster versions 2 to 21 use it."""
 
     term: int
     generation: int
@@ -282,6 +282,28 @@ class RemoveVersionsCommand(msgspec.Struct, frozen=True, array_like=True, tag=34
     size_bytes: int
 
 
+class PackedIngestCommand(msgspec.Struct, frozen=True, array_like=True, tag=35, gc=False):
+    """Carries an `api.PackedIngest`. Replicas store its versions later (rule Z8). Since cluster version 22."""
+
+    term: int
+    generation: int
+    at: Timestamp
+    lowest: bytes
+    highest: bytes
+    writes: bytes
+
+
+class FinishIngestCommand(msgspec.Struct, frozen=True, array_like=True, tag=36, gc=False):
+    """Store the pending ingests in [start, end) now. Since cluster version 22."""
+
+    term: int
+    generation: int
+    start: bytes
+    end: bytes
+    waits: bool
+    """Whether the command applies only when that is done."""
+
+
 Command = (
     OnePhaseCommand
     | PrepareCommand
@@ -306,6 +328,8 @@ Command = (
     | SettleCommand
     | RevokeLocksCommand
     | RemoveVersionsCommand
+    | PackedIngestCommand
+    | FinishIngestCommand
 )
 
 _encoder = msgspec.msgpack.Encoder()

@@ -84,6 +84,16 @@ def decision_key(range_id: RangeId, attempt: AttemptId) -> bytes:
     return range_key(range_id, b"d" + attempt)
 
 
+def pending_ingest_key(range_id: RangeId, index: int) -> bytes:
+    """The key of the record of a log entry whose versions this store has yet to write. It is not part of a snapshot."""
+    return range_key(range_id, b"i" + index.to_bytes(8, "big"))
+
+
+def pending_ingest_span(range_id: RangeId) -> tuple[bytes, bytes]:
+    prefix = range_key(range_id, b"i")
+    return prefix, prefix_end(prefix)
+
+
 def outcome_key(anchor: bytes, attempt: AttemptId) -> bytes:
     """The key of the record that says whether a transaction attempt committed.
 

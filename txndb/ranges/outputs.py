@@ -158,6 +158,10 @@ class NeedsSnapshot(NamedTuple):
     """The replica cannot apply its next log entry, and needs a Raft snapshot to continue."""
 
 
+class IngestsPending(NamedTuple):
+    """The replica has ingests whose versions must still be written to the engine (Z8)."""
+
+
 class ComputeChecksum(NamedTuple):
     """Compute the checksum of the replica's data (`effect.pairs`), so that it can be compared with other replicas."""
 
@@ -185,5 +189,6 @@ Output = (
     | MergeApplied
     | NeedsSnapshot
     | ComputeChecksum
+    | IngestsPending
 )
 Outbox = list[Output]

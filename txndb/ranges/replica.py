@@ -44,6 +44,7 @@ from txndb.ranges.outputs import (
     ComputeChecksum,
     DescriptorChanged,
     FetchLocks,
+    IngestsPending,
     MergeApplied,
     NeedsLeader,
     NeedsSnapshot,
@@ -715,6 +716,10 @@ class Replica:
                 leaseholder.on_applied(effect)
                 if effect.command is not None and HANDLERS[type(effect.command)].collects_garbage:
                     self.out.append(Collected(effect))
+        if state.pending_ingests.queues:
+            self.out.append(IngestsPending())
+            if len(effects) < len(entries):
+                self.raft.pause_applying(entries[len(effects) :])
         if state.descriptor.generation != generation:
             self.out.append(DescriptorChanged(state.descriptor))
         if leaseholder is not None and not leaseholder.serving and state.applied_term == leaseholder.term:

@@ -270,6 +270,8 @@ class Since:
     """A store records where it has changed, and garbage collection names the versions that it removes (rule Z4)."""
     LARGE_RANGES: Final = 22
     """A new cluster has ranges of 512 MB, and leaseholders tell where a scan may divide them (rule Z3)."""
+    PENDING_INGESTS: Final = 22
+    """Replicas gather the versions of many ingests from their logs, and store them as a file (rule Z8)."""
     CANONICAL_ARBITERS: Final = 22
     """A stored ON CONFLICT may spell its index differently, or select it by a parameter."""
     IMMUTABLE_BODIES: Final = 22

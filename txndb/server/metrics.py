@@ -73,6 +73,7 @@ BY_SUBJECT: Final = {
         "txndb_snapshot_sent_bytes_total": "Bytes of range snapshots sent.",
         "txndb_snapshots_resumed_total": "Range snapshots that were resumed after an interruption.",
         "txndb_snapshot_files_total": "Files in which received range snapshots have entered the store.",
+        "txndb_load_files_total": "Files in which loads, restores and index builds have entered the store.",
         "txndb_consistency_checks_total": "Comparisons of a range's replicas.",
         "txndb_consistency_differences_total": "Comparisons that found a difference.",
         "txndb_replicas_quarantined_total": "Replicas on this node that were rebuilt because they differed.",

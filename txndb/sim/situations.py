@@ -32,6 +32,7 @@ MEASURED: Final = {
     "ranges merged": "txndb_range_merges_total",
     "a range snapshot was resumed": "txndb_snapshots_resumed_total",
     "a range snapshot was ingested": "txndb_snapshot_files_total",
+    "a load was ingested": "txndb_load_files_total",
     "statements ran in a batch": "txndb_statement_batches_total",
     "a node retried a statement": "txndb_transaction_retries_total",
     "admission refused a statement": "txndb_admission_refused_total",

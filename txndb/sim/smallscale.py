@@ -18,6 +18,7 @@ from txndb.cluster.columnar import copies, copy, stages, tasks
 from txndb.cluster.feed import rounds, walsender
 from txndb.cluster.members import failure_detector
 from txndb.cluster.replicas import receiving, sending, snapshots
+from txndb.cluster.replicas.store import ingest_writer
 from txndb.primitives.ids import make_timestamp
 from txndb.ranges.leaseholder import locking_reads
 from txndb.sim.broken.variants import Variant
@@ -51,6 +52,7 @@ SMALL: Final = (
     Variant(backfill, "BUFFERED_ROWS_MAX", 1),
     Variant(backfill, "CHUNK_ROWS", 1),
     Variant(backfill, "SORTED_ROWS", 4),
+    Variant(ingest_writer, "WAIT_S_MAX", 2),
     Variant(sorter, "RUN_WRITES_MAX", 3),
     Variant(sorter, "NODE_WRITES_MAX", 1),
     Variant(garbage, "GARBAGE_CHUNK_KEYS", 2),
@@ -120,6 +122,18 @@ async def _create_slot_late(*arguments: Any, **options: Any) -> Any:
     return await _create_slot(*arguments, **options)
 
 
+_store_piece = ingest_writer.IngestWriter._store_piece
+
+
+async def _store_piece_late(writer: ingest_writer.IngestWriter, *arguments: Any) -> None:
+    """Let ingests stay pending on some replicas while others go on, as if their files were large (rule Z8)."""
+    await asyncio.sleep((0, 0.02, 0.1, 1.5)[writer._env.rand.randrange(4)])
+    await _store_piece(writer, *arguments)
+
+
+SLOW_INGESTS: Final = (Variant(ingest_writer.IngestWriter, "_store_piece", _store_piece_late),)
+
+
 @contextmanager
 def scaled(seed: int, stresses: tuple[str, ...] | None = None) -> Iterator[None]:
     """Apply the named stress patches, or else those that `seed` selects, for the duration of a `with` block."""
@@ -130,6 +144,7 @@ def scaled(seed: int, stresses: tuple[str, ...] | None = None) -> Iterator[None]
         "suspicious": (SUSPICIOUS, seed % SUSPICIOUS_ONE_IN == 2),
         "slow_leases": (SLOW_LEASES, seed % SLOW_LEASES_ONE_IN == 5),
         "slow_slots": ((Variant(slots, "create_slot", _create_slot_late),), seed % 4 == 3),
+        "slow_ingests": (SLOW_INGESTS, seed % 5 < 2),
         "pieces": (PIECES, seed % 2 == 1),
         "rounds": ((Variant(Rounds, "admit_commit", lambda self: True),), seed % 7 < 3),
         "late_answers": (LATE_ANSWERS, False),

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import chain
+from operator import lt
 from typing import Final, NamedTuple
 
 import msgspec
 
 from txndb.encoding.keys import LIVE, may_have_transient_version
 from txndb.primitives.ids import TIMESTAMP_MAX
-from txndb.storage import extents
+from txndb.storage import extents, mvcc
 from txndb.storage.engine import Pair, SortedFile
 from txndb.storage.extents import Summary, jittered, start_of_versions
 from txndb.storage.versioned import IN_HISTORY, LIVE_VALUE_BYTES_MAX, IngestedVersions, timestamp_of
@@ -24,6 +25,18 @@ FILE_BYTES_MIN = 16 * 1024 * 1024
 
 encode_pairs: Final = msgspec.msgpack.Encoder().encode
 decode_pairs: Final = msgspec.msgpack.Decoder(list[Pair]).decode
+unpack_writes: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes | None]]).decode
+
+
+class PackedWrites(NamedTuple):
+    """User keys and their values in MessagePack, and the timestamp at which they are written."""
+
+    writes: bytes
+    at: int
+
+
+class _NotNew(Exception):
+    """Some writes are not those of new rows."""
 
 
 class VersionFiles(NamedTuple):
@@ -39,15 +52,37 @@ def build(
     blocks: list[bytes], previous_key: bytes, live_file: SortedFile, history_file: SortedFile
 ) -> VersionFiles:
     """Convert blocks of encoded versions, in key order. `previous_key` is that of the version before them, if any."""
+    return _build(chain.from_iterable(map(decode_pairs, blocks)), previous_key, live_file, history_file)
+
+
+def build_new(
+    chunks: list[PackedWrites], live_file: SortedFile, history_file: SortedFile
+) -> VersionFiles | None:
+    """Convert the writes of new rows, in key order. Return None if a key is deleted, or is written twice."""
+    try:
+        return _build(chain.from_iterable(map(_new_versions, chunks)), b"", live_file, history_file)
+    except _NotNew:
+        return None
+
+
+def _new_versions(chunk: PackedWrites) -> Iterable[Pair]:
+    _, keys, values = zip(*mvcc.versions(unpack_writes(chunk.writes), chunk.at), strict=True)
+    if not all(values) or not all(map(lt, keys, keys[1:])):
+        raise _NotNew
+    return zip(keys, values, strict=True)
+
+
+def _build(
+    versions: Iterable[Pair], previous_key: bytes, live_file: SortedFile, history_file: SortedFile
+) -> VersionFiles:
     separator = _Separator(previous_key)
     summaries: list[tuple[bytes, Summary]] = []
-    for pairs in _by_extent(chain.from_iterable(map(decode_pairs, blocks))):
+    for pairs in _by_extent(versions):
         first_key = pairs[0][0]
         start = first_key if first_key[:-8] == previous_key[:-8] else start_of_versions(first_key)
         summaries.append((start, separator.add(pairs)))
         previous_key = pairs[-1][0]
-    versions = IngestedVersions(summaries, previous_key + b"\0", separator.deleted_ts)
-    built = VersionFiles([], [], versions)
+    built = VersionFiles([], [], IngestedVersions(summaries, previous_key + b"\0", separator.deleted_ts))
     for side, file in ((separator.live, live_file), (separator.history, history_file)):
         if sum(map(len, side)) >= FILE_BYTES_MIN:
             built.files.append(file.write(chain.from_iterable(map(decode_pairs, side))))

@@ -429,7 +429,14 @@ class Txn(ReadView, Protocol):
         """Write immediately and permanently, bypassing the write buffer and the commit.
 
         The keys must lie in spans that were passed to `prepare_ingest` and that no other transaction reads yet. A
-        rollback leaves the data for garbage collection. The versions get the timestamp `at`, or a new one.
+        rollback leaves the data for garbage collection. The versions get the timestamp `at`, or a new one. Reads may
+        miss them until `finish_ingest`.
+        """
+
+    async def finish_ingest(self, spans: Iterable[Span], earlier_version: int = 0) -> None:
+        """Make all earlier ingests in these spans readable, also those of other transactions.
+
+        `earlier_version` is the cluster version of another node that has sent some. This node may not know of it yet.
         """
 
     def savepoint(self) -> int:

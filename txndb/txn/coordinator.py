@@ -15,7 +15,7 @@ Only one task uses a transaction at a time.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Container, Coroutine, Iterator, Sequence
+from collections.abc import AsyncIterator, Container, Coroutine, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -43,7 +43,7 @@ from txndb.txn.attempt import Attempt
 from txndb.txn.buffer.write_buffer import WriteBuffer
 from txndb.txn.commit.committer import commit
 from txndb.txn.gateway import Gateway, new_attempt_id
-from txndb.txn.ingest import ingest
+from txndb.txn.ingest import finish_ingest, ingest
 from txndb.txn.locks import held_locks, unlocking, yielding
 from txndb.txn.locks.locking import Locker, StoredValues
 from txndb.txn.locks.prefetch import prefetch
@@ -279,6 +279,10 @@ class Transaction:
 
     async def ingest(self, writes: Sequence[api.Write], at: Timestamp | None = None) -> None:
         await ingest(self._gateway, self.attempt, writes, at)
+
+    async def finish_ingest(self, spans: Iterable[Span], earlier_version: int = 0) -> None:
+        if max(self._gateway.version_in_use, earlier_version) >= Since.PENDING_INGESTS:
+            await finish_ingest(self._gateway, self.attempt, spans)
 
     # --- savepoints
 

@@ -56,6 +56,7 @@ def test_a_range_that_is_loaded_in_bulk_is_split_evenly_without_a_scan(
         txn = node.begin()
         for first in range(0, 1400, 20):
             await txn.ingest([(TABLES + b"%05d" % key, b"x" * 1000) for key in range(first, first + 20)])
+        await txn.finish_ingest([(TABLES, KEY_MAX)])
         await txn.rollback()
 
     world.run(load())

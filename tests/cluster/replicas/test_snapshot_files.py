@@ -10,8 +10,8 @@ from tests.support.breadth import only_in_gate
 from tests.support.cluster.lease_world import TABLES_RANGE
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.options import RaftOptions
-from txndb.cluster.replicas.loading import SnapshotLoader
 from txndb.cluster.replicas.receiving import IDLE_US
+from txndb.cluster.replicas.store.pieces import PieceWriter
 from txndb.encoding.keys import KEY_MAX, TABLES, data_span
 from txndb.ranges import api
 from txndb.sim.machine.engine import CrashEngine
@@ -121,7 +121,7 @@ def test_snapshot_is_written_in_batches_if_its_files_cannot_be_written(monkeypat
     ("name", "value"),
     [
         ("txndb.sim.machine.iosim.SimPool.has_workers", lambda pool: False),
-        ("txndb.cluster.replicas.loading.BLOCK_BYTES_MAX", 100),
+        ("txndb.cluster.replicas.store.pieces.BLOCK_BYTES_MAX", 100),
     ],
     ids=["no worker", "huge values"],
 )
@@ -146,13 +146,13 @@ def test_watcher_that_appears_while_a_file_is_built_sees_all_versions(monkeypatc
     world = lagging_world()
     engine = world.node(3).engine
     watcher = Watcher()
-    install = SnapshotLoader._install
+    install = PieceWriter._install
 
     def watch_and_install(loader, built):
         engine.dispatcher.set_watchers(watcher, [watcher], lambda: None)
         return install(loader, built)
 
-    monkeypatch.setattr(SnapshotLoader, "_install", watch_and_install)
+    monkeypatch.setattr(PieceWriter, "_install", watch_and_install)
     world.assert_consistent()
     assert watcher.keys >= {key for key, _ in engine.iterate(*TABLES_SPAN)}
 

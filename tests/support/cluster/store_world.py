@@ -226,7 +226,7 @@ class StoreWorld:
             self.options,
         )
         self.store = store
-        store.lifecycle.load()
+        store.load()
         return store
 
     def is_silent(self, peer: NodeId) -> bool:

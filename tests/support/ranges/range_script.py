@@ -51,6 +51,8 @@ with later requests. An anchor is the key whose range stores the transaction's o
     clockerror US                          set the node's estimate of its clock error
     replicas NODE…                         propose a change of replicas
     gc AT | outcomegc NAME                 propose GC of versions, or of the outcomes whose names sort before NAME
+    packed K=V... at=T | finish START END  an ingest that stays pending, and the request that makes it readable
+    store                                  write the versions of all pending ingests
     show | records
 
 In the output, `#n` stands for the nth request. After every command, `validate()` checks the invariants of every
@@ -90,8 +92,10 @@ from txndb.ranges.outputs import (
     WakeIn,
 )
 from txndb.ranges.state import RangeState, apply_entries, bootstrap_batch
+from txndb.ranges.state.ingests import first_ingest_batch
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
+from txndb.storage.version_files import unpack_writes
 
 START_US = 1_000_000_000
 STATUS = {
@@ -150,6 +154,7 @@ class ScriptRange:
         self.state = state
         self.term = 6
         self.log: list[RangeCommand | Config] = []
+        self.applied: dict[int, Entry] = {}
         self.appended = state.applied_index + 1  # the no-op
         self.leaseholder: Leaseholder
         self.out: list[Any] = []
@@ -258,6 +263,7 @@ def format_command(command: RangeCommand) -> str:
         elif name == "carried_locks":
             value = ",".join(format_item((key, None, mode)) for key, mode in value)
         elif name == "writes":
+            value = unpack_writes(value) if isinstance(value, bytes) else value
             value = ",".join(f"{k.decode()}={'-' if v is None else v.decode()}" for k, v in value)
         elif name in ("participants", "listed_keys", "attempts"):
             value = ",".join(key.rstrip(b".").decode() for key in value)
@@ -521,6 +527,21 @@ class RangeScript:
         at = stamp(int(command.options["at"])) if "at" in command.options else Timestamp(0)
         self._send(api.Ingest(txn, token, self._writes(command, "age", "token", "at"), at))
 
+    def _do_packed(self, command: Command) -> None:
+        writes = self._writes(command, "at")
+        at = stamp(int(command.options["at"]))
+        self._send(api.PackedIngest(at, writes[0][0], writes[-1][0], msgspec.msgpack.encode(writes)))
+
+    def _do_finish(self, command: Command) -> None:
+        self._send(api.FinishIngest(command.args[0].encode(), command.args[1].encode()))
+
+    def _do_store(self, command: Command) -> None:
+        state = self.at.state
+        for queue in list(state.pending_ingests.queues.values()):
+            while queue.ingests:
+                entry = self.at.applied[queue.ingests[0].index]
+                state.engine.write(first_ingest_batch(state, queue, entry))
+
     def _do_downgrade(self, command: Command) -> None:
         _, txn, token = self._txn(command)
         shared, freed = (self._keys(command, name) for name in ("shared", "freed"))
@@ -597,10 +618,13 @@ class RangeScript:
     def _do_apply(self, command: Command) -> None:
         at = self.at
         count = int(command.args[0]) if command.args else len(at.log)
-        commands, at.log = at.log[:count], at.log[count:]
-        entries = [log_entry(at.appended + 1 + i, at.term, each) for i, each in enumerate(commands)]
-        at.appended += count
+        entries = [log_entry(at.appended + 1 + i, at.term, each) for i, each in enumerate(at.log[:count])]
         effects = apply_entries(at.state, entries)
+        at.log = at.log[len(effects) :]
+        at.appended += len(effects)
+        at.applied |= {entry.index: entry for entry in entries[: len(effects)]}
+        if len(effects) < len(entries):
+            self.say("applying waits for ingests")
         for effect in effects:
             if effect.verdict:
                 self.say(f"verdict {effect.verdict.name}")

@@ -37,7 +37,7 @@ from txndb.ranges.command import ClearCommand, GcCommand, OutcomeGcCommand, Remo
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
-from txndb.ranges.state import Effect, Verdict
+from txndb.ranges.state import HANDLERS, Effect, Verdict
 from txndb.releases.versions import Since
 from txndb.resources.limits import OUTCOME_TTLS_MAX
 from txndb.sql.backup.protected_timestamps import (
@@ -363,6 +363,8 @@ class GarbageCollector:
 
     async def _apply(self, replica: Replica, command: Command) -> Effect | None:
         """Propose a batch and return its effect, or None if it was not applied as proposed."""
+        if (span := HANDLERS[type(command)].awaited_ingests(command)) is not None:
+            await self._node.store.wait_for_ingests(replica, *span)
         async with self._turn:
             return await self._apply_in_turn(replica, command)
 

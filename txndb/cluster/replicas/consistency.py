@@ -98,7 +98,11 @@ class ConsistencyChecker:
             return
         self._began_us = now_us
         self._next_key = holder.state.descriptor.end
-        if holder.may_change() and len(replica.raft.config.voters) > 1:
+        if (
+            holder.may_change()
+            and len(replica.raft.config.voters) > 1
+            and not holder.state.pending_ingests.queues
+        ):
             with suppress(UnavailableError):
                 node.store.propose(replica, ChecksumCommand(holder.term, holder.state.descriptor.generation))
 

@@ -17,6 +17,7 @@ from typing import Final
 from txndb.cluster import compat
 from txndb.cluster.replicas.role import HoldingNode
 from txndb.cluster.replicas.snapshots import POSITION, OutgoingSnapshot
+from txndb.encoding.keys import KEY_MAX, KEY_MIN
 from txndb.errors import LimitError, ProtocolError, UnavailableError
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.ranges.descriptor import node_of
@@ -73,6 +74,8 @@ class SnapshotSender:
                 index = 0
                 try:
                     if _is_due(replica, key[1]):
+                        await self._node.store.wait_for_ingests(replica, KEY_MIN, KEY_MAX)
+                    if _is_due(replica, key[1]):
                         replica.is_sending_snapshot = True
                         index = await self._send(replica, key[1])
                 finally:
@@ -90,6 +93,8 @@ class SnapshotSender:
     async def _send(self, replica: Replica, to: ReplicaId) -> int:
         """Send a snapshot and return its index, or 0 if the receiver did not accept it."""
         env = self._node.env
+        if replica.state is None or replica.state.pending_ingests.queues:
+            return 0  # The snapshot would lack their versions (Z8).
         outgoing = OutgoingSnapshot(self._node.engine, replica, to)
         proposed = replica.proposed_bytes
         position = 0

@@ -31,6 +31,7 @@ from txndb.ranges.leaseholder.boundaries import Boundaries
 from txndb.ranges.leaseholder.closed_timestamps import ClosedTimestamps
 from txndb.ranges.leaseholder.commit_wait import CommitWait
 from txndb.ranges.leaseholder.dispatch import COMPLETIONS, HANDLERS, acknowledge
+from txndb.ranges.leaseholder.ingest_gate import IngestGate
 from txndb.ranges.leaseholder.locking import Locking
 from txndb.ranges.leaseholder.parts import Parts
 from txndb.ranges.leaseholder.proposals import Leadership, Proposal, Proposals
@@ -110,6 +111,7 @@ class Leaseholder:
         self._proposals = Proposals(leadership, term, out)
         self._timestamps = Timestamps(clock, state, self._waits)
         self._throttle = WriteThrottle(clock.source, self._waits)
+        self.ingest_gate = IngestGate(state, self._proposals, clock.source, out)
         self._recalls = Recalls(
             state=state,
             locks=self.locks,
@@ -152,6 +154,7 @@ class Leaseholder:
             waits=self._waits,
             proposals=self._proposals,
             throttle=self._throttle,
+            ingest_gate=self.ingest_gate,
             pacer=pacer or ResolvePacer(),
             meter=self.meter,
             is_at_rest=self.is_at_rest,

@@ -71,6 +71,8 @@ HANDLERS: Final[dict[type, Callable[[Parts, Any, Handle], Reply]]] = {
     api.Resolve: resolution.on_resolve,
     api.Settle: resolution.on_settle,
     api.Ingest: ingest.on_ingest,
+    api.PackedIngest: ingest.on_packed_ingest,
+    api.FinishIngest: ingest.on_finish_ingest,
     api.SplitAt: splits.on_split_at,
     api.SetMergeable: merges.on_set_mergeable,
     api.Freeze: merges.on_freeze,
@@ -90,6 +92,7 @@ COMPLETIONS: Final[dict[type, Callable[[Parts, Proposal, Effect], None]]] = {
     command.ResolveCommand: resolution.complete_resolve,
     command.SettleCommand: resolution.complete_settle,
     command.IngestCommand: ingest.complete,
+    command.PackedIngestCommand: ingest.complete,
     command.MergeCommand: merges.complete_merge,
 }
 """Other commands are answered by `acknowledge`. None of these runs if a new descriptor rejected it (R5)."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 from txndb.errors import reasons
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api, compat
-from txndb.ranges.command import IngestCommand
+from txndb.ranges.command import FinishIngestCommand, IngestCommand, PackedIngestCommand
 from txndb.ranges.leaseholder.parts import Parts
 from txndb.ranges.leaseholder.proposals import Proposal
 from txndb.ranges.leaseholder.replies import DEFERRED, Reply
@@ -17,7 +17,38 @@ from txndb.ranges.state import Effect, Verdict
 from txndb.storage import mvcc
 
 
+def on_packed_ingest(parts: Parts, request: api.PackedIngest, handle: Handle) -> Reply:
+    if (moved := parts.boundaries.check_keys([request.lowest, request.highest])) is not None:
+        return moved
+    if parts.boundaries.pending_split is not None:
+        return parts.waits.for_descriptor(handle, request)
+    at = request.at
+    if parts.timestamps.park_if_future(at, handle, request) or parts.throttle.park_if_paused(handle, request):
+        return DEFERRED
+    if not parts.ingest_gate.is_open:
+        return api.Declined()
+    generation = parts.state.descriptor.generation
+    command = PackedIngestCommand(
+        parts.proposals.term, generation, at, request.lowest, request.highest, request.writes
+    )
+    parts.proposals.propose(command, handle)
+    return DEFERRED
+
+
+def on_finish_ingest(parts: Parts, request: api.FinishIngest, handle: Handle) -> Reply:
+    """Propose a command even if nothing is pending here, because the followers may not have stored all of it."""
+    if (moved := parts.boundaries.check_span(request.start, request.end)) is not None:
+        return moved
+    if not parts.ingest_gate.is_nearly_stored(request.start, request.end):
+        return api.Declined()
+    generation = parts.state.descriptor.generation
+    command = FinishIngestCommand(parts.proposals.term, generation, request.start, request.end, waits=True)
+    parts.proposals.propose(command, handle)
+    return DEFERRED
+
+
 def on_ingest(parts: Parts, request: api.Ingest, handle: Handle) -> Reply:
+    """Handle an ingest of a cluster version before 22."""
     keys = [key for key, _ in request.writes]
     lowest = min(keys)
     highest = max(keys)
@@ -43,7 +74,7 @@ def on_ingest(parts: Parts, request: api.Ingest, handle: Handle) -> Reply:
 
 
 def complete(parts: Parts, proposal: Proposal, effect: Effect) -> None:
-    assert isinstance(proposal.command, IngestCommand)
+    assert isinstance(proposal.command, IngestCommand | PackedIngestCommand)
     if effect.verdict is Verdict.TOO_OLD:
         parts.proposals.respond(proposal, api.Wounded(reasons.OUTLIVED_VERSIONS))
     else:

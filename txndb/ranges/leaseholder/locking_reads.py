@@ -11,6 +11,7 @@ from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.ranges import api, compat
 from txndb.ranges.escalation import escalate
 from txndb.ranges.leaseholder import snapshot_reads
+from txndb.ranges.leaseholder.ingest_gate import POLL_US
 from txndb.ranges.leaseholder.parts import Parts
 from txndb.ranges.leaseholder.replies import DEFERRED, Reply
 from txndb.ranges.lockitems import EXCLUSIVE, RUN_MIN, SHARED, Item, group_with_existence_keys, items_of_keys
@@ -107,6 +108,9 @@ def on_scan(parts: Parts, request: api.Scan, handle: Handle) -> Reply:
     """
     if (moved := parts.boundaries.check_span(*api.bounding_span(request))) is not None:
         return moved
+    if parts.state.pending_ingests.queues and not parts.ingest_gate.is_stored(request.start, request.end):
+        # Otherwise the cleanup after an aborted load would miss rows, which would then stay for good.
+        return parts.waits.for_time(POLL_US, handle, request)
     entry = parts.locking.open(
         request.txn, request.token, no_wound=request.no_wound, yield_policy=request.yield_policy
     )

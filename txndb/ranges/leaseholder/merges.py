@@ -32,7 +32,8 @@ def _start_next_generation(parts: Parts, handle: Handle, *, mergeable: bool) -> 
 
 
 def on_freeze(parts: Parts, request: api.Freeze, handle: Handle) -> Reply:
-    if not parts.is_at_rest() or not parts.state.descriptor.mergeable:
+    state = parts.state
+    if not parts.is_at_rest() or not state.descriptor.mergeable or state.pending_ingests.queues:
         parts.locking.hurry(parts.locks.entries.values())
         return api.Moved([])
     command = FreezeCommand(

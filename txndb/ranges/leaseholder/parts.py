@@ -10,6 +10,7 @@ from txndb.clock import TimeSource
 from txndb.ranges.leaseholder.boundaries import Boundaries
 from txndb.ranges.leaseholder.closed_timestamps import ClosedTimestamps
 from txndb.ranges.leaseholder.commit_wait import CommitWait
+from txndb.ranges.leaseholder.ingest_gate import IngestGate
 from txndb.ranges.leaseholder.locking import Locking
 from txndb.ranges.leaseholder.proposals import Leadership, Proposals
 from txndb.ranges.leaseholder.throttle import WriteThrottle
@@ -38,6 +39,7 @@ class Parts(msgspec.Struct, frozen=True, kw_only=True, eq=False):
     waits: Waits
     proposals: Proposals
     throttle: WriteThrottle
+    ingest_gate: IngestGate
     pacer: ResolvePacer
     meter: Meter
     is_at_rest: Callable[[], bool]

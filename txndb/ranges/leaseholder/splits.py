@@ -10,7 +10,7 @@ from txndb.primitives.ids import AttemptId
 from txndb.ranges import api
 from txndb.ranges.command import SplitCommand
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
-from txndb.ranges.leaseholder import merges
+from txndb.ranges.leaseholder import ingest_gate, merges
 from txndb.ranges.leaseholder.parts import Parts
 from txndb.ranges.leaseholder.replies import DEFERRED, Reply
 from txndb.ranges.lockitems import is_existence_key_of_any
@@ -48,6 +48,8 @@ def on_split_at(parts: Parts, request: api.SplitAt, handle: Handle) -> Reply:
         # The right half would get no prepare record for a lock that this commit carries (M8).
         if is_existence_key_of_any(request.key, entry.writes) and entry.covers(request.key, None):
             return parts.waits.for_attempt(entry.attempt, handle, request)
+    if not parts.ingest_gate.is_nearly_stored(descriptor.start, descriptor.end):
+        return parts.waits.for_time(ingest_gate.POLL_US, handle, request)
     command = SplitCommand(
         term=parts.proposals.term,
         generation=descriptor.generation,

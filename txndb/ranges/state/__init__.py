@@ -2,7 +2,7 @@
 
 Applying is deterministic: the same entries give the same engine bytes on every replica, whatever the node, the time
 and the batch boundaries. Effects and the applied index go into one engine batch, so recovery replays from
-the applied index.
+the applied index. Only the versions of ingests reach the engine later (`pending_ingests`).
 
 Invariants (`RangeState.validate` checks the last two):
 1. `max_applied_ts` >= every version written here (rule T4).
@@ -12,8 +12,8 @@ Invariants (`RangeState.validate` checks the last two):
 5. A frozen range has no prepare or decision record, and no command changes it but the thaw (rule G14).
 
 `core` holds the state, whose stored form is defined in `records`. `apply` passes each command to its handler in
-`transactions`, `splits_merges` or `maintenance`. None of them knows about locks, leases or clocks. Each handler
-declares the traits of its command, which `handlers` defines.
+`transactions`, `ingests`, `splits_merges` or `maintenance`. None of them knows about locks, leases or clocks. Each
+handler declares the traits of its command, which `handlers` defines.
 """
 
 from txndb.ranges.state.apply import HANDLERS, apply_entries

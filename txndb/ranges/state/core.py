@@ -1,8 +1,8 @@
 """One replica's applied state, and the basic changes of which commands are composed.
 
 A method that takes a batch changes the state in memory at once, and adds the same change to the batch. Only the
-application of log entries may call such methods, or replicas would diverge. Recovery from a lost quorum is the one
-exception.
+application of log entries may call such methods, or replicas would diverge. The exceptions are `remove_ingests` and
+the recovery from a lost quorum.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from txndb.ranges import keys
 from txndb.ranges.api import Write, key_of
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.pages import PageCache
+from txndb.ranges.state.pending_ingests import IngestQueue, PendingIngests
 from txndb.ranges.state.prepared import PreparedAttempt
 from txndb.ranges.state.records import (
     Applied,
@@ -58,6 +59,7 @@ class RangeState:
         self.applied_term = applied.term
         self.max_applied_ts = applied.max_applied_ts
         self.prepares: dict[bytes, PreparedAttempt] = {}
+        self.pending_ingests = PendingIngests(engine, self.range_id)
         self.pages = PageCache()
         self.measured_bytes = 0
         """The size of the range's stored data when it was last measured."""
@@ -172,6 +174,12 @@ class RangeState:
             self.pages.on_keys_written(written)
         else:
             self.pages.on_writes(lowest, highest)
+
+    def remove_ingests(self, batch: WriteBatch, queue: IngestQueue, count: int) -> None:
+        """Account for the first ingests of a queue, whose versions are in the engine or in the batch (Z8)."""
+        for ingest in self.pending_ingests.remove(batch, queue, count):
+            self.invalidate_caches(ingest.lowest, ingest.highest)
+            self._count_growth(ingest.size_bytes)
 
     # -- transaction records -------------------------------------------------------------------------------
 

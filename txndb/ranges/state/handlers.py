@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any, Generic, TypeAlias, TypeVar
 
+from txndb.encoding.keys import KEY_MAX, KEY_MIN
 from txndb.primitives.ids import Timestamp
 from txndb.raft.types import Entry
 from txndb.ranges.command import Command
@@ -19,6 +20,7 @@ from txndb.storage.engine import WriteBatch
 
 CommandT = TypeVar("CommandT", bound=Command)
 Apply: TypeAlias = Callable[[RangeState, WriteBatch, Entry, CommandT], Effect]
+KeySpan: TypeAlias = tuple[bytes, bytes]
 
 
 class Batching(Enum):
@@ -48,6 +50,8 @@ class Handler(Generic[CommandT]):
     """Whether the command adds new data, and must therefore be refused when the disk is full."""
     highest_timestamp: Callable[[CommandT], Timestamp]
     """The highest timestamp that the command stores. After a restart, database time must lie above it (T9)."""
+    awaited_ingests: Callable[[CommandT], KeySpan | None]
+    """The keys whose versions the command reads, removes or hands over. It waits for their pending ingests (Z8)."""
 
 
 class Handlers(dict[type, Handler[Any]]):
@@ -63,12 +67,20 @@ class Handlers(dict[type, Handler[Any]]):
         outdates_locks: bool,
         brings_data: Callable[[CommandT], bool],
         highest_timestamp: Callable[[CommandT], Timestamp],
+        awaited_ingests: Callable[[CommandT], KeySpan | None],
     ) -> Callable[[Apply[CommandT]], Apply[CommandT]]:
         """Return a decorator that adds a function as the `Handler` of a kind of command."""
 
         def register(apply: Apply[CommandT]) -> Apply[CommandT]:
             self[kind] = Handler(
-                apply, batching, is_routine, collects_garbage, outdates_locks, brings_data, highest_timestamp
+                apply,
+                batching,
+                is_routine,
+                collects_garbage,
+                outdates_locks,
+                brings_data,
+                highest_timestamp,
+                awaited_ingests,
             )
             return apply
 
@@ -81,3 +93,11 @@ def never(command: Command) -> bool:
 
 def no_timestamp(command: Command) -> Timestamp:
     return Timestamp(0)
+
+
+def no_keys(command: Command) -> None:
+    return None
+
+
+def all_keys(command: Command) -> KeySpan:
+    return KEY_MIN, KEY_MAX

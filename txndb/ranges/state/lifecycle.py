@@ -60,6 +60,8 @@ def delete_state(batch: WriteBatch, engine: VersionedEngine, range_id: RangeId) 
         put_marker(batch, range_id, replace(marker, partial=None))
     for key in keys.state_keys(range_id):
         batch.delete(key)
+    for key, _ in engine.iterate(*keys.pending_ingest_span(range_id)):
+        batch.delete(key)
 
 
 def put_marker(batch: WriteBatch, range_id: RangeId, marker: UninitializedMarker) -> None:

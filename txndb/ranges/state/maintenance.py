@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 
-from txndb.encoding.keys import data_span
+from txndb.encoding.keys import data_span, decode_data_key
 from txndb.errors import InternalError
 from txndb.primitives.ids import AttemptId, Timestamp
 from txndb.raft.types import Entry
@@ -21,12 +21,22 @@ from txndb.ranges.command import (
 )
 from txndb.ranges.state.core import RangeState
 from txndb.ranges.state.effects import Effect, Verdict
-from txndb.ranges.state.handlers import Batching, Handlers, never, no_timestamp
+from txndb.ranges.state.handlers import Batching, Handlers, KeySpan, all_keys, never, no_keys, no_timestamp
 from txndb.ranges.state.records import read_outcome
 from txndb.storage import mvcc
 from txndb.storage.engine import WriteBatch
 
 HANDLERS = Handlers()
+
+
+def _span_of(command: ClearCommand | GcCommand) -> KeySpan | None:
+    return (command.start, command.end) if command.start < command.end else None
+
+
+def _span_of_removal(command: RemoveVersionsCommand) -> KeySpan:
+    first, _ = decode_data_key(min(command.versions))
+    last, _ = decode_data_key(max(command.versions))
+    return first, last + b"\0"
 
 
 @HANDLERS.add(
@@ -37,6 +47,7 @@ HANDLERS = Handlers()
     outdates_locks=False,
     brings_data=never,
     highest_timestamp=lambda command: command.at,
+    awaited_ingests=no_keys,
 )
 def apply_close(state: RangeState, batch: WriteBatch, entry: Entry, command: CloseCommand) -> Effect:
     state.closed_ts = max(state.closed_ts, command.at)
@@ -52,6 +63,7 @@ def apply_close(state: RangeState, batch: WriteBatch, entry: Entry, command: Clo
     outdates_locks=False,
     brings_data=never,
     highest_timestamp=no_timestamp,
+    awaited_ingests=all_keys,
 )
 def apply_checksum(state: RangeState, batch: WriteBatch, entry: Entry, command: ChecksumCommand) -> Effect:
     return Effect(entry.index, entry.term, command, Verdict.APPLIED, pairs=state.pairs())
@@ -71,6 +83,7 @@ def _raise_gc_threshold(state: RangeState, batch: WriteBatch, threshold: Timesta
     outdates_locks=False,
     brings_data=never,
     highest_timestamp=lambda command: command.threshold,
+    awaited_ingests=_span_of,
 )
 def apply_clear(state: RangeState, batch: WriteBatch, entry: Entry, command: ClearCommand) -> Effect:
     _raise_gc_threshold(state, batch, command.threshold)
@@ -88,6 +101,7 @@ def apply_clear(state: RangeState, batch: WriteBatch, entry: Entry, command: Cle
     outdates_locks=False,
     brings_data=never,
     highest_timestamp=lambda command: command.threshold,
+    awaited_ingests=_span_of,
 )
 def apply_gc(state: RangeState, batch: WriteBatch, entry: Entry, command: GcCommand) -> Effect:
     _raise_gc_threshold(state, batch, command.threshold)
@@ -114,6 +128,7 @@ def apply_gc(state: RangeState, batch: WriteBatch, entry: Entry, command: GcComm
     outdates_locks=False,
     brings_data=never,
     highest_timestamp=no_timestamp,
+    awaited_ingests=_span_of_removal,
 )
 def apply_removal(
     state: RangeState, batch: WriteBatch, entry: Entry, command: RemoveVersionsCommand
@@ -142,6 +157,7 @@ def _note_removal(state: RangeState, versions: list[bytes], size_bytes: int) -> 
     outdates_locks=False,
     brings_data=never,
     highest_timestamp=lambda command: command.before,
+    awaited_ingests=no_keys,
 )
 def apply_outcome_gc(state: RangeState, batch: WriteBatch, entry: Entry, command: OutcomeGcCommand) -> Effect:
     if command.before > state.outcome_gc_ts:
@@ -197,6 +213,7 @@ def _outcomes_from(
     outdates_locks=False,
     brings_data=never,
     highest_timestamp=no_timestamp,
+    awaited_ingests=no_keys,
 )
 def apply_revoke_locks(
     state: RangeState, batch: WriteBatch, entry: Entry, command: RevokeLocksCommand

@@ -11,7 +11,7 @@ from txndb.ranges.command import FreezeCommand, MergeCommand, SetMergeableComman
 from txndb.ranges.descriptor import FIRST_NEIGHBOUR, RangeDescriptor
 from txndb.ranges.state.core import RangeState
 from txndb.ranges.state.effects import Effect, Verdict
-from txndb.ranges.state.handlers import Batching, Handlers, never, no_timestamp
+from txndb.ranges.state.handlers import Batching, Handlers, all_keys, never, no_keys, no_timestamp
 from txndb.ranges.state.lifecycle import RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, put_marker
 from txndb.ranges.state.prepared import PreparedAttempt
 from txndb.ranges.state.records import Applied, RangeSettings, UninitializedMarker, encode_record
@@ -28,6 +28,7 @@ HANDLERS = Handlers()
     outdates_locks=True,
     brings_data=never,
     highest_timestamp=no_timestamp,
+    awaited_ingests=all_keys,
 )
 def apply_split(state: RangeState, batch: WriteBatch, entry: Entry, command: SplitCommand) -> Effect:
     left = state.descriptor
@@ -119,6 +120,7 @@ def _divide_prepare(
     outdates_locks=True,
     brings_data=never,
     highest_timestamp=no_timestamp,
+    awaited_ingests=no_keys,
 )
 def apply_set_mergeable(
     state: RangeState, batch: WriteBatch, entry: Entry, command: SetMergeableCommand
@@ -137,6 +139,7 @@ def apply_set_mergeable(
     outdates_locks=False,  # a frozen range has no locks
     brings_data=never,
     highest_timestamp=lambda command: command.read_ts,
+    awaited_ingests=all_keys,
 )
 def apply_freeze(state: RangeState, batch: WriteBatch, entry: Entry, command: FreezeCommand) -> Effect:
     if state.prepares or state.decisions or not command.left.may_merge(state.descriptor):
@@ -154,6 +157,7 @@ def apply_freeze(state: RangeState, batch: WriteBatch, entry: Entry, command: Fr
     outdates_locks=False,  # a frozen range has no locks
     brings_data=never,
     highest_timestamp=no_timestamp,
+    awaited_ingests=no_keys,
 )
 def apply_thaw(state: RangeState, batch: WriteBatch, entry: Entry, command: ThawCommand) -> Effect:
     state.freeze = None
@@ -169,6 +173,7 @@ def apply_thaw(state: RangeState, batch: WriteBatch, entry: Entry, command: Thaw
     outdates_locks=True,
     brings_data=never,
     highest_timestamp=no_timestamp,
+    awaited_ingests=no_keys,
 )
 def apply_merge(state: RangeState, batch: WriteBatch, entry: Entry, command: MergeCommand) -> Effect:
     """Merge the right range. Versions and outcomes are stored by key, so they need not move (R2)."""

@@ -14,7 +14,6 @@ from txndb.ranges.command import (
     FixBoundCommand,
     ForgetCommand,
     ForgetManyCommand,
-    IngestCommand,
     OnePhaseCommand,
     PrepareCommand,
     ResolveCommand,
@@ -22,7 +21,7 @@ from txndb.ranges.command import (
 )
 from txndb.ranges.state.core import RangeState
 from txndb.ranges.state.effects import Effect, Verdict
-from txndb.ranges.state.handlers import Batching, Handlers, never, no_timestamp
+from txndb.ranges.state.handlers import Batching, Handlers, never, no_keys, no_timestamp
 from txndb.ranges.state.prepared import PreparedAttempt
 from txndb.ranges.state.records import UNBOUNDED, DecisionRecord, OutcomeRecord, encode_record
 from txndb.storage.engine import WriteBatch
@@ -47,6 +46,7 @@ def _fixed_bound(command: PrepareCommand | FixBoundCommand) -> Timestamp:
     outdates_locks=False,
     brings_data=_writes_user_data,
     highest_timestamp=lambda command: command.at,
+    awaited_ingests=no_keys,
 )
 def apply_one_phase(state: RangeState, batch: WriteBatch, entry: Entry, command: OnePhaseCommand) -> Effect:
     existing = state.outcome(command.attempt, command.anchor)
@@ -68,6 +68,7 @@ def apply_one_phase(state: RangeState, batch: WriteBatch, entry: Entry, command:
     outdates_locks=False,
     brings_data=_writes_user_data,
     highest_timestamp=_fixed_bound,
+    awaited_ingests=no_keys,
 )
 def apply_prepare(state: RangeState, batch: WriteBatch, entry: Entry, command: PrepareCommand) -> Effect:
     attempt = command.txn.attempt
@@ -119,6 +120,7 @@ def _outcome_against(state: RangeState, command: PrepareCommand) -> OutcomeRecor
     outdates_locks=False,
     brings_data=never,
     highest_timestamp=no_timestamp,
+    awaited_ingests=no_keys,
 )
 def apply_fence(state: RangeState, batch: WriteBatch, entry: Entry, command: FenceCommand) -> Effect:
     """Prevent a parallel commit from ever preparing `command.key`, unless it already has (M8).
@@ -136,26 +138,6 @@ def apply_fence(state: RangeState, batch: WriteBatch, entry: Entry, command: Fen
 
 
 @HANDLERS.add(
-    IngestCommand,
-    batching=Batching.SHARED,
-    is_routine=False,
-    collects_garbage=False,
-    outdates_locks=False,
-    brings_data=lambda _: True,
-    highest_timestamp=lambda command: command.at,
-)
-def apply_ingest(state: RangeState, batch: WriteBatch, entry: Entry, command: IngestCommand) -> Effect:
-    if command.versions and command.at <= state.gc_threshold:
-        # A deletion that came after it may have been collected: the row would be back.
-        return Effect(entry.index, entry.term, command, Verdict.TOO_OLD)
-    state.write_versions(batch, command.writes, command.at)
-    if command.versions:
-        state.invalidate_caches(command.lowest, command.highest)
-        batch.add(command.versions, len(entry.data))
-    return Effect(entry.index, entry.term, command, Verdict.APPLIED)
-
-
-@HANDLERS.add(
     FixBoundCommand,
     batching=Batching.SHARED,
     is_routine=False,
@@ -163,6 +145,7 @@ def apply_ingest(state: RangeState, batch: WriteBatch, entry: Entry, command: In
     outdates_locks=False,
     brings_data=never,
     highest_timestamp=_fixed_bound,
+    awaited_ingests=no_keys,
 )
 def apply_fix_bound(state: RangeState, batch: WriteBatch, entry: Entry, command: FixBoundCommand) -> Effect:
     prepared = state.prepares.get(command.attempt)
@@ -183,6 +166,7 @@ def apply_fix_bound(state: RangeState, batch: WriteBatch, entry: Entry, command:
     outdates_locks=False,
     brings_data=never,
     highest_timestamp=lambda command: command.at,
+    awaited_ingests=no_keys,
 )
 def apply_decide(state: RangeState, batch: WriteBatch, entry: Entry, command: DecideCommand) -> Effect:
     existing = state.outcome(command.attempt, command.anchor)
@@ -211,6 +195,7 @@ def apply_decide(state: RangeState, batch: WriteBatch, entry: Entry, command: De
     outdates_locks=False,
     brings_data=never,
     highest_timestamp=no_timestamp,
+    awaited_ingests=no_keys,
 )
 def apply_abort(state: RangeState, batch: WriteBatch, entry: Entry, command: AbortCommand) -> Effect:
     existing = state.outcome(command.attempt, command.anchor)
@@ -236,6 +221,7 @@ def apply_abort(state: RangeState, batch: WriteBatch, entry: Entry, command: Abo
     outdates_locks=False,
     brings_data=never,
     highest_timestamp=lambda command: command.at,
+    awaited_ingests=no_keys,
 )
 def apply_resolve(state: RangeState, batch: WriteBatch, entry: Entry, command: ResolveCommand) -> Effect:
     """Commit or drop one part of a transaction's prepared writes.
@@ -272,6 +258,7 @@ def apply_resolve(state: RangeState, batch: WriteBatch, entry: Entry, command: R
     highest_timestamp=lambda command: max(
         (settlement.at for settlement in command.settlements), default=Timestamp(0)
     ),
+    awaited_ingests=no_keys,
 )
 def apply_settle(state: RangeState, batch: WriteBatch, entry: Entry, command: SettleCommand) -> Effect:
     settled = []
@@ -309,6 +296,7 @@ def apply_settle(state: RangeState, batch: WriteBatch, entry: Entry, command: Se
     outdates_locks=False,
     brings_data=never,
     highest_timestamp=no_timestamp,
+    awaited_ingests=no_keys,
 )
 def apply_forget(state: RangeState, batch: WriteBatch, entry: Entry, command: ForgetCommand) -> Effect:
     existing = state.outcome(command.attempt, command.anchor)
@@ -328,6 +316,7 @@ def apply_forget(state: RangeState, batch: WriteBatch, entry: Entry, command: Fo
     outdates_locks=False,
     brings_data=never,
     highest_timestamp=no_timestamp,
+    awaited_ingests=no_keys,
 )
 def apply_forget_many(
     state: RangeState, batch: WriteBatch, entry: Entry, command: ForgetManyCommand

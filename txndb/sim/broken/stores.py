@@ -10,6 +10,7 @@ from txndb.cluster.replicas.store.compactor import LogCompactor
 from txndb.cluster.replicas.store.installer import SnapshotInstaller
 from txndb.cluster.replicas.store.splits import RightHalves
 from txndb.ranges.replica import Replica
+from txndb.ranges.state import apply
 from txndb.sim.broken.variants import Variant
 from txndb.storage.deletions import RecentDeletions
 from txndb.storage.engine import DELETE_RANGE, WriteBatch
@@ -63,5 +64,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "Z5": [Variant(HistoryHold, "on_time", lambda hold: None)],
     "Z6": [Variant(ExtentMap, "on_ingested", lambda *arguments: None)],
     "Z6-deletions": [Variant(RecentDeletions, "add_unlisted", lambda deletions, ts: None)],
+    "Z8": [Variant(LogCompactor, "_stored_index", lambda compactor, state: state.applied_index)],
+    "Z8-finish": [Variant(apply, "_must_wait", lambda state, command: False)],
     "P5": [Variant(RightHalves, "_sync", _skip_sync)],
 }

@@ -894,6 +894,18 @@ CANARIES: Final = (
         caught_by="promises of leaseholders",
     ),
     Canary(
+        "Z8",
+        "the log is truncated although an ingest is pending",
+        scene=DDL.but(raft=TRUNCATING_RAFT, stresses=("small", "slow_ingests")),
+        caught_by="a node stopped: InternalError",
+    ),
+    Canary(
+        "Z8-finish",
+        "commands apply before the ingests that they need are stored",
+        scene=DDL.but(stresses=("small", "slow_ingests")),
+        caught_by="checker of ddl",
+    ),
+    Canary(
         "live-only",
         "a scan misses the rows that were deleted after its snapshot",
         scene=Scene("queue", "old_read"),

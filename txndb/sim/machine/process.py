@@ -147,6 +147,7 @@ class NodeCore:
         return {
             "txndb_leases_lost_total": node.store.resources.leases_lost,
             "txndb_nearby_reads_total": node.follower_reads.served_count,
+            "txndb_load_files_total": node.store.ingest_writer.file_count,
             **node.placement.metrics(),
             **node.scheduler.metrics(),
             **node.sql.services.statements.metrics(),

@@ -48,6 +48,7 @@ from txndb.ranges.command import (
     FixBoundCommand,
     IngestCommand,
     OnePhaseCommand,
+    PackedIngestCommand,
     PrepareCommand,
     RevokeLocksCommand,
 )
@@ -221,7 +222,14 @@ class Promises:
 
 _READ_ANSWERS: Final = (api.Values, api.Rows, api.Ok, api.AppliedIndex, api.Changes)
 _TIMESTAMPED_READS: Final = (api.SnapshotGet, api.SnapshotScan, api.Validate, api.ReadIndex, api.ReadChanges)
-_FIXING_COMMANDS: Final = (OnePhaseCommand, PrepareCommand, DecideCommand, IngestCommand, FixBoundCommand)
+_FIXING_COMMANDS: Final = (
+    OnePhaseCommand,
+    PrepareCommand,
+    DecideCommand,
+    IngestCommand,
+    PackedIngestCommand,
+    FixBoundCommand,
+)
 
 
 class WatchedOutbox(list[Output]):
@@ -336,7 +344,7 @@ class WatchedReplica(Replica):
             self._promises.on_use(self._name, holder, at)
             # The gateway chooses the timestamp of a decision, and of ingested versions that are not yet readable.
             unseen = isinstance(command, IngestCommand) and command.versions
-            if not isinstance(command, DecideCommand) and not unseen:
+            if not isinstance(command, DecideCommand | PackedIngestCommand) and not unseen:
                 self._promises.on_bound(self._name, holder, at)
         return index
 

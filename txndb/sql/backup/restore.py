@@ -80,6 +80,8 @@ class RestoreCheckpoint(msgspec.Struct, frozen=True):
     last_key: bytes = b""
     sha256: str = ""
     """The checksum of the last file restored, which shows on resuming whether the backup has been replaced."""
+    cluster_version: int = 0
+    """The version that was in use on the node which restored that file."""
 
 
 def moved_indexes(selection: Selection, ids: Mapping[int, int]) -> dict[IndexLocation, IndexLocation]:

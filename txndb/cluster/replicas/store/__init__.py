@@ -14,6 +14,8 @@ requests. `txndb.cluster.node` owns the store and connects it to the network, th
 | `lifecycle` | loads, creates, uninitializes and destroys replicas |
 | `splits` | starts the right half of a split |
 | `installer` | replaces a replica's state by a snapshot |
+| `ingest_writer` | moves the versions of pending ingests from the log into the engine |
+| `pieces` | writes many new versions, as files where it can |
 | `compactor` | truncates the logs and deletes old segments |
 | `capacity` | holds back new data while the disk is full or the engine is behind |
 | `disk_watch` | notices that the disk has stalled |

@@ -128,10 +128,13 @@ class Capacity:
     def _hold_writes_if_short(self) -> None:
         self._resources.awaits_disk_check = self._expected_free_bytes < LOG_ROOM_BYTES_MIN and self.has_room
 
-    def admit(self, entries: Sequence[Entry]) -> bool:
-        """Return whether a follower may append these entries, and charge them against the free disk space if so."""
+    def admit(self, entries: Sequence[Entry], *, is_behind: bool = False) -> bool:
+        """Return whether a follower may append these entries, and charge them against the free disk space if so.
+
+        A follower `is_behind` if it must first store the ingests that it has (Z8).
+        """
         is_short = self._expected_free_bytes < ENTRY_ROOM_BYTES_MIN
-        if (is_short or not self.takes_data) and self.refuses(entries):
+        if (is_short or is_behind or not self.takes_data) and self.refuses(entries):
             return False
         for entry in entries:
             self.charge(ENTRY_COPIES * len(entry.data))
@@ -236,4 +239,6 @@ class Capacity:
 
 def _unapplied_bytes(slot: Slot) -> int:
     state = slot.replica.state
-    return 0 if state is None else slot.log.log_bytes(after=state.applied_index)
+    if state is None:
+        return 0
+    return slot.log.log_bytes(after=state.applied_index) + state.pending_ingests.size_bytes

@@ -13,6 +13,7 @@ from txndb.cluster.replicas.store.slots import Slot
 from txndb.cluster.replicas.store.writer import EngineWriter
 from txndb.primitives.ids import RangeId
 from txndb.raft.types import Role
+from txndb.ranges.state import RangeState
 from txndb.resources.limits import HEARTBEAT_MISSED_US, LOG_ROOM_BYTES_MIN, LOG_TRUNCATE_BYTES_MIN
 from txndb.storage.raftlog import RaftLog, ReplicaLog
 from txndb.storage.raftlog.log import DROP_FLUSHES_MAX
@@ -100,7 +101,7 @@ class LogCompactor:
             await self._flush_memtables()
         for slot, (index, term) in grown.items():
             state = slot.replica.state  # it may have been rebuilt meanwhile, from an earlier index
-            if state is not None and slot.log.first_index() <= index <= state.applied_index:
+            if state is not None and slot.log.first_index() <= index <= self._stored_index(state):
                 slot.log.truncate(index, term)
         await self._flush_loop.flush()
 
@@ -129,7 +130,7 @@ class LogCompactor:
         state = replica.state
         if state is None or slot.installing is not None:
             return None
-        index = state.applied_index
+        index = stored_index = self._stored_index(state)
         log = slot.log
         options = self._options
         if not self._is_worth_truncating(log, index, recent):
@@ -143,8 +144,13 @@ class LogCompactor:
                 is_active = peer.active_us > heard_us or replica.raft.awaits_snapshot(peer.replica)
                 index = min(index, max(peer.match, active_floor if is_active else silent_floor))
         if not replica.is_sending_snapshot:
-            index = max(index, min(log.last_index_before(limit), state.applied_index))
+            index = max(index, min(log.last_index_before(limit), stored_index))
         return (index, log.term(index)) if self._is_worth_truncating(log, index, recent) else None
+
+    def _stored_index(self, state: RangeState) -> int:
+        """Return the index up to which the engine has all effects of the entries (P3, Z8)."""
+        pending = state.pending_ingests
+        return pending.first_index - 1 if pending.queues else state.applied_index
 
     def _is_worth_truncating(self, log: ReplicaLog, index: int, recent: int) -> bool:
         count = index - log.first_index()

@@ -18,6 +18,7 @@ from txndb.cluster.replicas.store.compactor import LogCompactor
 from txndb.cluster.replicas.store.disk_watch import DiskWatch
 from txndb.cluster.replicas.store.factory import ReplicaFactory
 from txndb.cluster.replicas.store.flush_loop import FlushLoop
+from txndb.cluster.replicas.store.ingest_writer import IngestWriter
 from txndb.cluster.replicas.store.installer import SnapshotInstaller
 from txndb.cluster.replicas.store.lifecycle import Lifecycle
 from txndb.cluster.replicas.store.node_heartbeats import NodeHeartbeats
@@ -35,6 +36,7 @@ from txndb.ranges.command import Command
 from txndb.ranges.contention import ContentionLog
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.leaseholder import Matcher
+from txndb.ranges.leaseholder.ingest_gate import POLL_US
 from txndb.ranges.outputs import (
     AskForLocks,
     AskToYield,
@@ -45,6 +47,7 @@ from txndb.ranges.outputs import (
     FetchLocks,
     Handle,
     HurryCommit,
+    IngestsPending,
     MergeApplied,
     NeedsLeader,
     NeedsSnapshot,
@@ -177,7 +180,14 @@ class Store:
             capacity=self.capacity,
             flush_loop=self.flush_loop,
         )
-        self._output_handlers: dict[type[Output], Callable[..., None]] = {
+        self.ingest_writer = IngestWriter(
+            env=env, owner=owner, writer=self.writer, resources=self.resources, flush_loop=self.flush_loop
+        )
+        self._output_handlers = self._map_outputs()
+
+    def _map_outputs(self) -> dict[type[Output], Callable[..., None]]:
+        """Return the handler of each kind of output."""
+        return {
             SendResponse: self._answer,
             NotifyWounded: self._notify_wounded,
             AskToYield: self._ask_to_yield,
@@ -198,7 +208,14 @@ class Store:
             MergeApplied: self._on_merge_applied,
             NeedsSnapshot: self._on_needs_snapshot,
             ComputeChecksum: self._on_checksum,
+            IngestsPending: self.ingest_writer.on_pending,
         }
+
+    def load(self) -> None:
+        """Open the replicas on disk. The log and the engine must have been reconciled (rules P3–P5)."""
+        self.lifecycle.load()
+        for slot in self.slots.values():
+            self.ingest_writer.on_pending(slot)
 
     def set_recorder(self, recorder: Recorder | None) -> None:
         """Start recording requests and flushes, or stop with None."""
@@ -250,13 +267,21 @@ class Store:
         replica.propose(command)
         self.process_outputs(replica)
 
+    async def wait_for_ingests(self, replica: Replica, start: bytes, end: bytes) -> None:
+        """Wait until a replica has stored its pending ingests in a span (Z8), or no longer leads."""
+        while replica.leaseholder is not None and not replica.leaseholder.ingest_gate.is_stored(start, end):
+            self.process_outputs(replica)
+            await asyncio.sleep(POLL_US / 1e6)
+
     def on_raft(self, envelope: RaftEnvelope) -> None:
         """Step a Raft message from a peer."""
         message: AnyMessage = envelope.message
         slot = self.lifecycle.find_or_create(envelope.range_id, message.to)
         if slot is None or isinstance(message, SnapshotMessage):
             return  # snapshots are stepped by `SnapshotInstaller.offer`, when their data has arrived
-        if isinstance(message, Append) and not self.capacity.admit(message.entries):
+        if isinstance(message, Append) and not self.capacity.admit(
+            message.entries, is_behind=slot in self.ingest_writer.behind
+        ):
             return
         if slot.replica.state is None and self._right_halves.drops_early_append(slot, message):
             return
@@ -268,6 +293,7 @@ class Store:
         self.node_heartbeats.send_due()
         self.flush_loop.tick()
         self.wake_queue.on_tick()
+        self.ingest_writer.on_tick()
 
     def on_peer_silent(self, peer: NodeId) -> None:
         """Let the ranges that a silent peer leads elect other leaders."""

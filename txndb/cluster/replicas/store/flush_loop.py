@@ -100,6 +100,10 @@ class FlushLoop:
         """Stop taking and finishing Readys."""
         self.is_closed = True
 
+    @property
+    def is_held(self) -> bool:
+        return self._held is not None
+
     @contextmanager
     def held(self) -> Iterator[None]:
         """Take and finish no Readys meanwhile, so that no entries are applied. Only one task at a time may do this."""

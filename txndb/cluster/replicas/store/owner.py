@@ -8,6 +8,7 @@ from typing import Any, Protocol
 
 from txndb.cluster.wire.calls import RemoteHandle
 from txndb.cluster.wire.messages import Hurry, Item, Recall, YieldRequest
+from txndb.memory.budget import MemoryBudget
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
@@ -15,10 +16,14 @@ from txndb.ranges.locks import LockEntry
 from txndb.ranges.outputs import FetchLocks, OfferLocks
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import Effect
+from txndb.resources.pool import Pool
 
 
 class StoreNode(Protocol):
     """The part of a node that `Store` uses."""
+
+    memory: MemoryBudget
+    pool: Pool
 
     def send(self, to: NodeId, item: Item) -> None:
         """Queue an item for a peer."""

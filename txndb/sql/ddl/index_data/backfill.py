@@ -15,7 +15,7 @@ import asyncio
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from itertools import chain
+from itertools import accumulate, chain
 from operator import gt, itemgetter
 from typing import Any
 
@@ -102,7 +102,7 @@ class IndexWriter:
         """Whether the transaction owns the index spans exclusively, and so can ingest entries directly."""
         self._writing: asyncio.Task[None] | None = None
         self._highest_keys: dict[Span, bytes] = {}
-        """The highest key that was sent for each span of an index."""
+        """The highest key that was sent for each span of an index, or the span's end if it is left to the sorter."""
         self._out_of_order = Sorter(txn.memory, txn.attempt_id, pool)
 
     async def write(self, writes: list[Write]) -> None:
@@ -150,11 +150,14 @@ class IndexWriter:
     def _divide_by_order(self, writes: list[Write]) -> tuple[list[api.Write], list[Write]]:
         """Return the entries that can be written now, in key order, and the others.
 
-        The former lie above all earlier ones of their index. If its keys arrive in no order, none is written now,
-        because the later ones would have to be stored among them.
+        The former lie above all earlier ones of their index. Once its keys have arrived in no order, none is written
+        before the end. The later ones would have to be stored among them, and so could not become files.
         """
-        is_shuffled = _shuffled_spans(writes)
-        if is_shuffled and all(is_shuffled.values()):
+        samples = _samples_by_span(writes)
+        for span, keys in samples.items():
+            if _are_shuffled(keys):
+                self._highest_keys[span] = span[1]
+        if samples and all(self._highest_keys.get(span) == span[1] for span in samples):
             return [], writes
         in_order: list[api.Write] = []
         out_of_order: list[Write] = []
@@ -162,8 +165,7 @@ class IndexWriter:
         while writes:
             span = _span_of(writes[0][0])
             end = bisect_left(writes, span[1], key=_KEY)
-            lowest_key = span[1] if is_shuffled.get(span) else self._highest_keys.get(span, b"")
-            first = bisect_left(writes, lowest_key, key=_KEY)
+            first = bisect_left(writes, self._highest_keys.get(span, b""), key=_KEY)
             out_of_order += writes[:first]
             if first < end:
                 in_order += writes[first:end]
@@ -217,6 +219,7 @@ class IndexWriter:
                 await self.flush()
             await self._written()
             await self._ingest(await self._out_of_order.finish())
+            await self.txn.finish_ingest(chain.from_iterable(index.spans for index in self._indexes))
         finally:
             self.abandon()
         try:
@@ -236,12 +239,17 @@ def _span_of(key: bytes) -> Span:
     return span
 
 
-def _shuffled_spans(writes: list[Write]) -> dict[Span, bool]:
-    """Return for the index spans in a sample of entries whether more than a quarter of their keys descend."""
+def _samples_by_span(writes: list[Write]) -> dict[Span, list[bytes]]:
     samples: dict[Span, list[bytes]] = {}
     for key, _ in writes[:: len(writes) // SAMPLED_ROWS + 1]:
         samples.setdefault(_span_of(key), []).append(key)
-    return {span: 4 * sum(map(gt, keys, keys[1:])) > len(keys) for span, keys in samples.items()}
+    return samples
+
+
+def _are_shuffled(keys: list[bytes]) -> bool:
+    """Return whether more than a quarter of the keys lie below an earlier one."""
+    late_count: int = sum(map(gt, accumulate(keys, max), keys))
+    return 4 * late_count > len(keys)
 
 
 def _size(write: Write) -> int:
