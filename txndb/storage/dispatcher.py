@@ -39,11 +39,12 @@ class WriteDispatcher:
         else:
             self.groups.pop(owner, None)
 
-    def is_watched(self, start: bytes, end: bytes) -> bool:
+    def is_watched(self, start: bytes, end: bytes, ignored_owner: object = None) -> bool:
         """Return whether any watcher has keys of this span."""
         return any(
             (count := bisect_left(starts, end)) and watchers[count - 1].end > start
-            for watchers, starts, _ in self.groups.values()
+            for owner, (watchers, starts, _) in self.groups.items()
+            if owner is not ignored_owner
         )
 
     def dispatch(self, batch: WriteBatch) -> None:

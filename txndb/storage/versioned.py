@@ -277,9 +277,9 @@ class VersionedEngine:
     def new_file(self) -> SortedFile:
         return self.physical.new_file()
 
-    def can_ingest(self, start: bytes, end: bytes) -> bool:
-        """Return whether the versions of a span may bypass `write` now."""
-        return self.is_migrated and not self.dispatcher.is_watched(start, end)
+    def can_ingest(self, start: bytes, end: bytes, own_watch: object = None) -> bool:
+        """Return whether the versions of a span may bypass `write` now. The watchers of `own_watch` may miss them."""
+        return self.is_migrated and not self.dispatcher.is_watched(start, end, ignored_owner=own_watch)
 
     def expect(self, versions: IngestedVersions) -> WriteBatch:
         """Account for versions that will bypass `write`. The returned batch must be durable before they are stored."""

@@ -311,6 +311,47 @@ def test_rows_of_a_failed_index_build_are_collected(monkeypatch):
     assert not pending_bytes(node) and len(mvcc.scan(node.engine, TABLES, KEY_MAX).rows) == ROWS
 
 
+async def delete(node, numbers):
+    txn = node.begin()
+    for number in numbers:
+        txn.delete(row(number)[0])
+    await txn.commit()
+
+
+def test_rows_that_are_deleted_while_a_follower_builds_their_file_stay_deleted(monkeypatch):
+    world = PlaceWorld(rebalance=False)
+    slow_down_files(monkeypatch, world.node(3), seconds=1)
+    ingest(world, range(100))
+    assert stored(world.node(1)) and not stored(world.node(3))
+    world.run(delete(world.node(1), range(10)))
+    finish(world)
+    assert_everywhere(world, range(10, 100))
+
+
+def test_late_ingest_that_is_pending_during_garbage_collection_brings_back_no_deleted_row():
+    world = single_node()
+    node = world.node(1)
+    early = node.clock.now()
+    world.wait(0.01)
+    ingest(world, [1])
+    finish(world)
+    world.run(delete(node, [1]))
+    world.run(send(node, [[row(1)]], at=early))
+    world.wait(30)
+    assert not pending_bytes(node)
+    assert world.run(node.snapshot().get([row(1)[0]])) == [None]
+
+
+def test_write_examines_none_of_the_indexes_with_pending_ingests(monkeypatch):
+    world = single_node()
+    prefixes = [IndexLocation(9_000, 9_001 + number).prefixes[0] for number in range(50)]
+    world.run(send(world.node(1), [[(prefix + b"k", b"v")] for prefix in prefixes]))
+    examined = []
+    monkeypatch.setattr(ingest_writer.IngestWriter, "_due_count", lambda _, queue: examined.append(queue))
+    world.sql("UPDATE t SET v = 'y' WHERE k = 1")
+    assert pending_bytes(world.node(1)) and not examined
+
+
 def test_load_waits_for_a_slow_leaseholder_for_any_time(monkeypatch):
     monkeypatch.setattr(GarbageCollector, "collect", lambda collector: asyncio.sleep(0))
     world = single_node()

@@ -148,9 +148,9 @@ def test_watcher_that_appears_while_a_file_is_built_sees_all_versions(monkeypatc
     watcher = Watcher()
     install = PieceWriter._install
 
-    def watch_and_install(loader, built):
+    def watch_and_install(loader, *arguments):
         engine.dispatcher.set_watchers(watcher, [watcher], lambda: None)
-        return install(loader, built)
+        return install(loader, *arguments)
 
     monkeypatch.setattr(PieceWriter, "_install", watch_and_install)
     world.assert_consistent()

@@ -296,6 +296,11 @@ class GarbageCollector:
         )
         if await self._apply(replica, raising) is None:
             return
+        for queue in list(state.pending_ingests.queues.values()):
+            if queue.oldest_ts <= threshold:  # The walk must see these versions too (Z8).
+                await node.store.wait_for_ingests(replica, queue.lowest, queue.highest + b"\0")
+        if replica.leaseholder is not holder:
+            return
 
         def is_unchanged() -> bool:
             return replica.leaseholder is holder and state.descriptor == descriptor

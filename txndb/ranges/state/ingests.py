@@ -51,7 +51,7 @@ def apply_packed(state: RangeState, batch: WriteBatch, entry: Entry, command: Pa
         return Effect(entry.index, entry.term, command, Verdict.TOO_OLD)
     state.write_versions(batch, (), command.at)
     state.pending_ingests.add(
-        batch, PendingIngest(entry.index, command.lowest, command.highest, len(command.writes))
+        batch, PendingIngest(entry.index, command.at, command.lowest, command.highest, len(command.writes))
     )
     return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 

@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from txndb.encoding.keys import index_span_of
-from txndb.primitives.ids import RangeId
+from txndb.primitives.ids import RangeId, Timestamp
 from txndb.ranges import keys
 from txndb.storage.engine import Reader, WriteBatch
 
@@ -24,6 +24,7 @@ class PendingIngest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The record of one `PackedIngestCommand`."""
 
     index: int
+    at: Timestamp
     lowest: bytes
     highest: bytes
     size_bytes: int
@@ -42,18 +43,16 @@ class IngestQueue:
         self.size_bytes = 0
         self.lowest = first.lowest
         self.highest = first.highest
-        """These two bound the keys of all ingests that the queue has had."""
+        self.oldest_ts = first.at
+        """These three bound the keys and timestamps of all ingests that the queue has had."""
         self.waited_s = 0
         """For how long nothing of the queue has been stored."""
-        self._hurried_index = 0
+        self.hurried_index = 0
 
     @property
     def is_hurried(self) -> bool:
         """Whether the first ingest should be stored now, even if that gives no file."""
-        return self.ingests[0].index <= self._hurried_index
-
-    def hurry(self) -> None:
-        self._hurried_index = self.ingests[-1].index
+        return self.ingests[0].index <= self.hurried_index
 
 
 class PendingIngests:
@@ -62,12 +61,11 @@ class PendingIngests:
     def __init__(self, engine: Reader, range_id: RangeId) -> None:
         self._range_id = range_id
         self.queues: dict[bytes, IngestQueue] = {}
+        self.size_bytes = 0
+        self.changed: dict[IngestQueue, None] = {}
+        """The queues that have grown or been hurried. The store takes them from here."""
         for _, record in engine.iterate(*keys.pending_ingest_span(range_id)):
             self._enqueue(_decode(record))
-
-    @property
-    def size_bytes(self) -> int:
-        return sum(queue.size_bytes for queue in self.queues.values())
 
     @property
     def first_index(self) -> int:
@@ -81,8 +79,12 @@ class PendingIngests:
         """Ask for the ingests in a span to be stored now, and return whether there are any."""
         queues = self.overlapping(start, end)
         for queue in queues:
-            queue.hurry()
+            self.hurry_queue(queue)
         return bool(queues)
+
+    def hurry_queue(self, queue: IngestQueue) -> None:
+        queue.hurried_index = queue.ingests[-1].index
+        self.changed[queue] = None
 
     def add(self, batch: WriteBatch, ingest: PendingIngest) -> None:
         batch.put(keys.pending_ingest_key(self._range_id, ingest.index), _encode(ingest))
@@ -97,6 +99,9 @@ class PendingIngests:
         queue.size_bytes += ingest.size_bytes
         queue.lowest = min(queue.lowest, ingest.lowest)
         queue.highest = max(queue.highest, ingest.highest)
+        queue.oldest_ts = min(queue.oldest_ts, ingest.at)
+        self.size_bytes += ingest.size_bytes
+        self.changed[queue] = None
 
     def remove(self, batch: WriteBatch, queue: IngestQueue, count: int) -> list[PendingIngest]:
         """Remove and return the first ingests of a queue, whose versions are in the engine or in the batch."""
@@ -105,7 +110,9 @@ class PendingIngests:
         for ingest in removed:
             batch.delete(keys.pending_ingest_key(self._range_id, ingest.index))
             queue.size_bytes -= ingest.size_bytes
+            self.size_bytes -= ingest.size_bytes
         queue.waited_s = 0
         if not queue.ingests:
             del self.queues[queue.name]
+            self.changed.pop(queue, None)
         return removed

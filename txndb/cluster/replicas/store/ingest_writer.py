@@ -5,8 +5,7 @@ load's file. One piece at a time is held in memory.
 
 Invariants:
 1. A replica that has paused its applying has a queue whose task runs. The end of each task lets it try again.
-2. A piece becomes a file only if its span has no versions. No other writer can add any meanwhile: the keys are not
-   visible yet, and a command that could make them visible or remove versions waits for the piece.
+2. A piece becomes a file only if its span has no versions.
 """
 
 from __future__ import annotations
@@ -77,10 +76,14 @@ class IngestWriter:
         if state is None or not state.pending_ingests.queues:
             return
         self._states[slot] = state
-        for queue in state.pending_ingests.queues.values():
-            if queue not in self._running and self._due_count(state, queue):
+        pending = state.pending_ingests
+        if pending.size_bytes >= pending_bytes_max() and self._running.isdisjoint(pending.queues.values()):
+            pending.hurry_queue(max(pending.queues.values(), key=attrgetter("size_bytes")))
+        for queue in pending.changed:
+            if queue not in self._running and self._due_count(queue):
                 self._running.add(queue)
                 self._owner.spawn(self._store_queue(slot, state, queue), f"ingest r{state.range_id}")
+        pending.changed.clear()
 
     def on_tick(self) -> None:
         """Once a second, hurry the ingests that have waited too long or keep too much of the log."""
@@ -101,27 +104,23 @@ class IngestWriter:
             for queue in pending.queues.values():
                 queue.waited_s += 1
                 if queue.waited_s >= WAIT_S_MAX:
-                    queue.hurry()
+                    pending.hurry_queue(queue)
             self.on_pending(slot)
 
-    def _due_count(self, state: RangeState, queue: IngestQueue) -> int:
+    def _due_count(self, queue: IngestQueue) -> int:
         """Return how many of a queue's ingests should be stored now."""
         ingests = queue.ingests
         if queue.size_bytes >= 2 * version_files.FILE_BYTES_MIN and (
             count := count_for_piece([ingest.size_bytes for ingest in ingests])
         ):
             return _extended_to_gap(ingests, count)
-        pending = state.pending_ingests
-        is_in_the_way = pending.size_bytes >= pending_bytes_max() and queue is max(
-            pending.queues.values(), key=attrgetter("size_bytes")
-        )
         may_become_file = self._owner.pool.has_workers() and self._writer.engine.is_migrated
-        return len(ingests) if queue.is_hurried or is_in_the_way or not may_become_file else 0
+        return len(ingests) if queue.is_hurried or not may_become_file else 0
 
     async def _store_queue(self, slot: Slot, state: RangeState, queue: IngestQueue) -> None:
         try:
             with suppress(Abandoned):
-                while queue.ingests and (count := self._due_count(state, queue)):
+                while queue.ingests and (count := self._due_count(queue)):
                     await self._store_piece(slot, state, queue, count)
         finally:
             self._running.remove(queue)
@@ -143,7 +142,7 @@ class IngestWriter:
             ),
         )
         pieces.require_wanted()
-        if self._is_new_run(piece, span) and await self._ingest(slot, pieces, piece):
+        if _is_run(piece) and await self._ingest(slot, pieces, piece):
             batch = WriteBatch()
             state.remove_ingests(batch, queue, count)
             pieces.write(batch)
@@ -155,21 +154,13 @@ class IngestWriter:
             pieces.write(first_ingest_batch(state, queue, _entry_of(slot, queue.ingests[0])))
             await pieces.sync_if_due()
 
-    def _is_new_run(self, piece: list[PendingIngest], span: tuple[bytes, bytes]) -> bool:
-        """Return whether ingests in key order are enough for a file, and overlap neither each other nor the engine."""
-        return (
-            suits_file([ingest.size_bytes for ingest in piece])
-            and all(left.highest < right.lowest for left, right in pairwise(piece))
-            and next(self._writer.engine.iterate(*span), None) is None
-        )
-
     async def _ingest(self, slot: Slot, pieces: PieceWriter, piece: list[PendingIngest]) -> bool:
         """Store a piece as files, and return whether that was possible."""
         memory = self._owner.memory
         piece_bytes = sum(ingest.size_bytes for ingest in piece)
         async with self._file_turn:
             pieces.require_wanted()
-            if not pieces.can_make_files() or not memory.has_room_for(0):
+            if not (pieces.can_make_files() and pieces.is_span_empty() and memory.has_room_for(0)):
                 return False
             with closing(memory.open(MemoryKind.WRITE_BUFFER, None)) as reservation:
                 reservation.pin(piece_bytes, may_refuse=False)
@@ -177,9 +168,16 @@ class IngestWriter:
                 for ingest in piece:
                     writes.append(writes_of(_entry_of(slot, ingest)))
                     await pieces.sync_if_due()
-                file_count = await pieces.ingest(partial(version_files.build_new, writes))
+                build = partial(version_files.build_new, writes)
+                file_count = await pieces.ingest(build) if pieces.is_span_empty() else None
         self.file_count += file_count or 0
         return file_count is not None
+
+
+def _is_run(piece: list[PendingIngest]) -> bool:
+    """Return whether ingests in key order are enough for a file, and do not overlap."""
+    is_disjoint = all(left.highest < right.lowest for left, right in pairwise(piece))
+    return is_disjoint and suits_file([ingest.size_bytes for ingest in piece])
 
 
 def _is_current(slot: Slot, state: RangeState) -> bool:

@@ -6,6 +6,8 @@ Batches store exactly the same, so they take over whenever a piece is too small 
 Invariants:
 1. Nothing is written once the versions are no longer wanted. Their keys may belong to another replica by then.
 2. A file becomes visible only after all earlier writes, among them the engine's records of the file, are durable.
+3. Converted versions are stored only while nobody else has written in their span, because they bypass the look-ups of
+   `VersionedEngine.write`. The cleanup after a failed load may delete rows that a follower has yet to store.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from typing import Final
 from txndb.cluster.replicas.store.writer import EngineWriter
 from txndb.resources.pool import Pool
 from txndb.storage import version_files
-from txndb.storage.engine import Pair, SortedFile, WriteBatch
+from txndb.storage.engine import DELETE_RANGE, Op, Pair, SortedFile, WriteBatch
 from txndb.storage.version_files import VersionFiles, decode_pairs
 
 SYNC_BYTES: Final = 4 * 1024 * 1024
@@ -52,6 +54,19 @@ def suits_file(sizes: Sequence[int]) -> bool:
     return sum(sizes) >= version_files.FILE_BYTES_MIN and max(sizes) <= BLOCK_BYTES_MAX
 
 
+class _Intrusions:
+    """A `SpanWatcher` that notices whether anything is written in a span."""
+
+    def __init__(self, start: bytes, end: bytes) -> None:
+        self.start = start
+        self.end = end
+        self.has_occurred = False
+
+    def record(self, op: Op) -> None:
+        kind, key, end = op
+        self.has_occurred |= kind != DELETE_RANGE or (key < self.end and self.start < end)
+
+
 class PieceWriter:
     """Writes versions in one span of engine keys. Its methods raise `Abandoned` once `is_wanted` returns False."""
 
@@ -79,15 +94,18 @@ class PieceWriter:
         """RocksDB's binding holds the interpreter's lock while it writes a file, so only a worker may do that (A1)."""
         return self._engine.can_ingest(*self._span) and self._pool.has_workers()
 
+    def is_span_empty(self) -> bool:
+        return next(self._engine.iterate(*self._span), None) is None
+
     def write(self, batch: WriteBatch, *, is_converted: bool = False) -> None:
         """Write a batch. The caller then calls `sync_if_due`."""
         self._writer.write(batch, is_converted=is_converted)
         self.unsynced_bytes += batch.bytes
 
-    async def write_blocks(self, blocks: list[bytes], *, is_converted: bool = False) -> None:
+    async def write_blocks(self, blocks: list[bytes]) -> None:
         """Write blocks of encoded pairs as batches."""
         for block in blocks:
-            self.write(batch_of(decode_pairs(block)), is_converted=is_converted)
+            self.write(batch_of(decode_pairs(block)))
             await self.sync_if_due()
 
     async def sync_if_due(self) -> None:
@@ -111,11 +129,15 @@ class PieceWriter:
         if not self.can_make_files():
             return None
         files = [self._engine.new_file(), self._engine.new_file()]
+        intrusions = _Intrusions(*self._span)
+        dispatcher = self._engine.dispatcher
+        dispatcher.set_watchers(self, [intrusions], after_write=lambda: None)
         try:
             built = await self._build(build, files)
             self.require_wanted()
-            return len(built.files) if built is not None and await self._install(built) else None
+            return len(built.files) if built is not None and await self._install(built, intrusions) else None
         finally:
+            dispatcher.set_watchers(self, [], after_write=lambda: None)
             for file in files:
                 file.discard()
 
@@ -126,12 +148,18 @@ class PieceWriter:
             self._on_build_error(error)
             return None
 
-    async def _install(self, built: VersionFiles) -> bool:
+    async def _install(self, built: VersionFiles, intrusions: _Intrusions) -> bool:
+        if intrusions.has_occurred:
+            return False
         self._writer.write(self._engine.expect(built.versions))
-        await self.write_blocks(built.blocks, is_converted=True)
+        for block in built.blocks:
+            if intrusions.has_occurred:
+                return False
+            self.write(batch_of(decode_pairs(block)), is_converted=True)
+            await self.sync_if_due()
         for _ in range(FLUSH_POLLS_MAX):
             await self._sync()
-            if not self._engine.can_ingest(*self._span):
+            if intrusions.has_occurred or not self._engine.can_ingest(*self._span, own_watch=self):
                 return False
             if not built.files or self._writer.ingest(built.files):
                 return True
