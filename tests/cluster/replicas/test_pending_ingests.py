@@ -42,6 +42,12 @@ def small_files(monkeypatch):
     monkeypatch.setattr(backfill, "SORTED_ROWS", 4 * CHUNK_ROWS)
 
 
+@pytest.fixture
+def no_garbage_collection(monkeypatch):
+    """Turn garbage collection off, because it stores the ingests below its threshold."""
+    monkeypatch.setattr(GarbageCollector, "collect", lambda collector: asyncio.sleep(0))
+
+
 def single_node():
     world = PlaceWorld(1)
     world.until(lambda: world.node(1).engine.is_migrated)
@@ -195,7 +201,7 @@ def test_power_loss_after_any_step_loses_no_ingest(monkeypatch, step):
     assert_everywhere(world, MANY)
 
 
-def test_log_keeps_pending_ingests_through_truncations_and_a_restart():
+def test_log_keeps_pending_ingests_through_truncations_and_a_restart(no_garbage_collection):
     world = PlaceWorld(raft=RaftOptions(**SHORT_LOGS))
     ingest(world, FEW)
     for _ in range(30):
@@ -207,7 +213,7 @@ def test_log_keeps_pending_ingests_through_truncations_and_a_restart():
     assert_everywhere(world, FEW)
 
 
-def test_load_that_is_given_up_is_stored_after_a_while_even_across_a_restart(monkeypatch):
+def test_load_that_is_given_up_is_stored_after_a_while_even_across_a_restart(monkeypatch, no_garbage_collection):
     monkeypatch.setattr(ingest_writer, "WAIT_S_MAX", 4)
     world = PlaceWorld()
     ingest(world, FEW)
@@ -215,7 +221,7 @@ def test_load_that_is_given_up_is_stored_after_a_while_even_across_a_restart(mon
     assert_everywhere(world, FEW)
 
 
-def test_ingests_that_keep_much_of_the_log_are_stored(monkeypatch):
+def test_ingests_that_keep_much_of_the_log_are_stored(monkeypatch, no_garbage_collection):
     monkeypatch.setattr(ingest_writer, "HURRIED_LOG_BYTES", 10_000)
     world = single_node()
     ingest(world, FEW)
@@ -352,8 +358,7 @@ def test_write_examines_none_of_the_indexes_with_pending_ingests(monkeypatch):
     assert pending_bytes(world.node(1)) and not examined
 
 
-def test_load_waits_for_a_slow_leaseholder_for_any_time(monkeypatch):
-    monkeypatch.setattr(GarbageCollector, "collect", lambda collector: asyncio.sleep(0))
+def test_load_waits_for_a_slow_leaseholder_for_any_time(monkeypatch, no_garbage_collection):
     world = single_node()
     slow_down_files(monkeypatch, world.node(1), seconds=15)
     loading = world.start(send(world.node(1), chunks_of(range(140))))
