@@ -54,6 +54,7 @@ class MemoryKind(StrEnum):
     REFERENCE_TABLES = "reference tables"
     NOTICES = "notices"
     PREPARED_STATEMENTS = "prepared statements"
+    PLANS = "plans"
     SETTINGS = "settings"
     SAVEPOINTS = "savepoints"
     NOTIFICATIONS = "notifications"

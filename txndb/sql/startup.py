@@ -205,6 +205,7 @@ def _new_session(
     info.wall_us = services.wall_us
     info.statistics = services.statistics.cache
     info.columnar = services.columnar
+    info.plans = services.plans
     context = SessionContext(services, info, Settings(services.settings), role)
     context.functions.catalog = catalog.tracking(None)
     context.login_version = catalog.version

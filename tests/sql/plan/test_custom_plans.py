@@ -11,7 +11,7 @@ import asyncio
 import pytest
 
 from tests.support.sql.harness import Database, error_of, rows, run_async
-from txndb.sql.executor.executable import VARIANTS_MAX
+from txndb.sql.executor.variants import VARIANTS_MAX
 from txndb.sql.optimizer import planner
 from txndb.sql.plan.physical import IndexScan
 

@@ -14,7 +14,7 @@ from tests.support.postgres.server import NEWEST_VERSION
 from tests.support.postgres.statements import empty_database
 from tests.support.sql.harness import Database, outcome, run_async
 from txndb.releases.versions import Since
-from txndb.sql.executor.executable import VARIANTS_MAX
+from txndb.sql.executor.variants import VARIANTS_MAX
 
 SEEDS = 5
 INDEXES_PER_SEED = 10

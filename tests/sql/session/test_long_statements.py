@@ -20,8 +20,9 @@ from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast, precedence
 from txndb.sql.parse.tokens import check_length
 from txndb.sql.plan.physical import Plan
+from txndb.sql.session.planning.planner import CHARACTER_BYTES
 from txndb.sql.session.session import Session
-from txndb.sql.session.shared.services import PLANS_TEXT_MAX, Cache
+from txndb.sql.session.shared.services import Cache
 
 T = TypeVar("T")
 
@@ -361,7 +362,7 @@ def test_plan_cache_is_limited_by_entry_count_and_total_size() -> None:
     async def run() -> None:
         session = await _session()
         for i in range(12):
-            text = "x" * (PLANS_TEXT_MAX // 8)
+            text = "x" * (session.services.plans.bytes_max // CHARACTER_BYTES // 8)
             await session.prepare("", f"SELECT {i} AS a, '{text}'")
         assert len(session.services.plans) < 24, "12 statements add 24 entries, so some must be evicted"
 

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from txndb.primitives.datum import Datum
+from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, IndexDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 
@@ -37,6 +38,7 @@ def parents_of(catalog: Catalog, table: TableDesc) -> list[TableDesc]:
 
 def children_of(catalog: Catalog, table: TableDesc) -> list[TableDesc]:
     """Return a table's children: partitions in the order of their bounds, and inheritance children oldest first."""
+    yield_point(len(table.child_ids) // 8)
     return [table_of(catalog, one) for one in table.child_ids]
 
 

@@ -15,8 +15,8 @@ Invariants:
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple, TypeVar
 
 from txndb.sql.catalog.compat import older_spelling
 from txndb.sql.catalog.descriptors import (
@@ -79,10 +79,14 @@ Change = tuple[Descriptor | None, Descriptor | None]
 """An object before and after a change. None means that it does not exist."""
 
 SearchClass = type[SearchDesc]
+T = TypeVar("T")
 
 _NOTHING: Final[PersistentMap[Any, Any]] = PersistentMap()
 MEMO_SWEEP_MIN: Final = 256
 MEMO_WEIGHT_MAX: Final = 2 * 1024 * 1024
+RECENT_CHANGES_MAX: Final = 16
+RECENT_KEYS_MAX: Final = 256
+"""A catalog remembers the keys of this many changes that led to it, if each had at most that many keys."""
 _FUNCTIONS: Final = "functions"
 _BUILT_IN_ROLES: Final = {role.name: role for role in BUILT_IN_ROLES.values()}
 
@@ -94,6 +98,7 @@ class Catalog:
         "_edges",
         "_groups",
         "_named",
+        "_recent",
         "derived",
         "descriptors",
         "highest_id",
@@ -101,6 +106,7 @@ class Catalog:
         "memo",
         "newer_facts",
         "noted",
+        "reused",
         "stamp",
         "version",
     )
@@ -121,6 +127,8 @@ class Catalog:
         """While a value is computed for a cache, the look-ups that should invalidate that value but should not make the
         transaction conflict with DDL.
         """
+        self.reused: set[CacheInputs] | None = None
+        """While a value is computed for a cache, the inputs of the other cached values that it uses."""
         self.derived: dict[object, object] = {}
         """A cache of values computed from exactly this catalog, such as the rows of virtual tables. Any change starts
         an empty one.
@@ -141,6 +149,8 @@ class Catalog:
         """
         self._edges: PersistentMap[int, set[str]] = _NOTHING
         """For each object id, the look-up keys under which the object is listed as a dependent (`dependency_keys`)."""
+        self._recent: tuple[tuple[object, tuple[LookupKey, ...]], ...] = ()
+        """The last changes, newest first, each as the stamp before it and the keys whose entries it replaced."""
         self._apply({descriptor.id: descriptor for descriptor in descriptors})
 
     def _apply(self, changes: Mapping[int, Descriptor | None]) -> None:
@@ -160,6 +170,10 @@ class Catalog:
                     groups[key][object_id] = entry
                 if isinstance(found, FunctionDesc):
                     groups[_FUNCTIONS][object_id] = entry
+        if len(names) + len(groups) <= RECENT_KEYS_MAX:
+            self._recent = ((self.stamp, (*names, *groups)), *self._recent[: RECENT_CHANGES_MAX - 1])
+        else:
+            self._recent = ()
         self.stamp = object()
         self.derived = {}
         self.highest_id = max((self.highest_id, *changes))
@@ -176,6 +190,8 @@ class Catalog:
         made = Catalog.__new__(Catalog)
         made.noted = self.inputs if noted is None else noted
         made.inputs = self.inputs
+        made.reused = self.reused
+        made._recent = self._recent
         made.version = self.version
         made.stamp = self.stamp
         made.derived = self.derived
@@ -195,7 +211,39 @@ class Catalog:
         """
         made = self.tracking(uses)
         made.inputs = set()
+        made.reused = set()
         return made
+
+    def cached(self, key: object, compute: Callable[[Catalog], T]) -> T:
+        """Return `compute(catalog)`, which is called again only when something that it has looked up has changed.
+
+        Its look-ups are recorded as if the caller had made them.
+        """
+        found: _Computed | None = self.memo.get(self, key)
+        if found is None:
+            uses: set[LookupKey] = set()
+            recording = self.recording(uses)
+            found = _Computed(compute(recording), frozenset(uses), CacheInputs(recording))
+            self.memo.put(self, key, found, found.inputs)
+        self.note(found.uses)
+        if self.reused is not None:
+            self.reused.add(found.inputs)
+        value: T = found.value
+        return value
+
+    def last_cached(self, key: object) -> Any:
+        """Return the value that `cached` has last computed for a key, in whichever catalog, or None."""
+        found: _Computed | None = self.memo.last(key)
+        return None if found is None else found.value
+
+    def keys_changed_since(self, stamp: object) -> list[LookupKey] | None:
+        """Return the keys whose entries may differ from those of the catalog with this stamp, or None if any may."""
+        keys: list[LookupKey] = []
+        for before, changed in self._recent:
+            keys += changed
+            if before is stamp:
+                return keys
+        return None
 
     def note_inputs(self, keys: Iterable[LookupKey]) -> None:
         """Make the cached value that is being computed depend on these look-up keys.
@@ -570,26 +618,46 @@ class Catalog:
 class CacheInputs:
     """The catalog entries that a cached value was computed from, including look-ups that found nothing."""
 
-    __slots__ = ("_entries", "_stamp")
+    __slots__ = ("_entries", "_reused", "_stamp")
+    _entries: dict[LookupKey, object]
 
     def __init__(self, catalog: Catalog, keys: Iterable[LookupKey] | None = None) -> None:
         """Remember the catalog's current entries for the look-up keys `keys`.
 
         Without `keys`, `catalog` must come from `Catalog.recording`, and all look-ups made in it so far are used.
         """
+        self._reused: tuple[CacheInputs, ...] = ()
+        """The inputs of the cached values that this one was computed from. Their entries are not repeated here."""
         if keys is None:
-            assert catalog.noted is not None and catalog.inputs is not None
+            assert catalog.noted is not None and catalog.inputs is not None and catalog.reused is not None
+            self._reused = tuple({part for inputs in catalog.reused for part in (inputs, *inputs._reused)})
             keys = catalog.noted | catalog.inputs
-        self._entries = [(key, catalog.entry(key)) for key in keys]
+            for part in self._reused:
+                keys = keys.difference(part._entries)
+        self._entries = {key: catalog.entry(key) for key in keys}
         self._stamp = catalog.stamp
+
+    def __len__(self) -> int:
+        return len(self._entries)
 
     def unchanged_in(self, catalog: Catalog) -> bool:
         """Tell whether the value is valid in a catalog, which may be older, newer or have uncommitted DDL."""
         if catalog.stamp is not self._stamp:
-            if any(catalog.entry(key) is not entry for key, entry in self._entries):
+            entries = self._entries
+            changed = catalog.keys_changed_since(self._stamp)
+            doubtful = entries if changed is None else entries.keys() & changed
+            if any(catalog.entry(key) is not entries[key] for key in doubtful):
+                return False
+            if not all(part.unchanged_in(catalog) for part in self._reused):
                 return False
             self._stamp = catalog.stamp
         return True
+
+
+class _Computed(NamedTuple):
+    value: Any
+    uses: frozenset[LookupKey]
+    inputs: CacheInputs
 
 
 class Memo:
@@ -612,6 +680,11 @@ class Memo:
         """Return the value if it is valid in the catalog, or else None."""
         found = self._values.get(key)
         return found[0] if found is not None and found[1].unchanged_in(catalog) else None
+
+    def last(self, key: object) -> Any:
+        """Return the value even if it is stale, or else None."""
+        found = self._values.get(key)
+        return None if found is None else found[0]
 
     def put(self, catalog: Catalog, key: object, value: object, inputs: CacheInputs, weight: int = 0) -> None:
         if len(self._values) >= self._sweep_at:

@@ -33,6 +33,7 @@ from txndb.sql.catalog.columnar import ColumnarCopies
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, Descriptor, IndexDesc, SequenceDesc, TableDesc
 from txndb.sql.catalog.leases import CatalogLease
 from txndb.sql.catalog.open_objects import OpenObjects
+from txndb.sql.catalog.plan_cache import PlanCache
 from txndb.sql.catalog.planner_settings import PlannerSettings
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
@@ -273,6 +274,7 @@ class SessionInfo(msgspec.Struct):
     planner_settings: PlannerSettings = PlannerSettings()
     statistics: StatisticsSource = StatisticsSource()
     columnar: ColumnarCopies = ColumnarCopies()
+    plans: PlanCache | None = None
     attached_backend: Backend | None = None
     """The services of the running session, or None if this object only serves to bind stored definitions."""
     slots: dict[str, SlotUse] = {}

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from txndb.errors import ColumnarError
 from txndb.primitives.datum import Datum
+from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.columnar import (
     ColumnSummary,
     CopiedTable,
@@ -224,7 +225,8 @@ class Translator:
         if node.child_scans is None:
             rows = self._table(node, read)
         else:
-            rows = self._union([self._child_scan(child, read) for child in node.child_scans], "UNION ALL")
+            children = map(node.child_scans.of, node.child_scans.table_ids)
+            rows = self._union([self._child_scan(child, read) for child in children], "UNION ALL")
         early = [one for one in node.filters if not reads_outer(one)]
         rows = self._filtered(rows, early)
         if late := [one for one in node.filters if reads_outer(one)]:
@@ -234,6 +236,7 @@ class Translator:
         )
 
     def _child_scan(self, child: lo.Scan, read: set[int]) -> Relation:
+        yield_point(len(child.columns))
         rows = self._table(child, read)
         if rows.values.keys() != read:
             raise ColumnarError("a system column of a partitioned or inherited table is not supported")

@@ -23,6 +23,7 @@ from txndb.sql.commands.prepare import bind_arguments
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.operators import columnar
+from txndb.sql.explain.children import ChildPlans
 from txndb.sql.explain.columnar import add_stages
 from txndb.sql.explain.describe import PlanDescriber
 from txndb.sql.explain.formats import Report, Style, format_report, milliseconds
@@ -107,6 +108,7 @@ class _Explainer(Destination[None]):
     """Describes, and with ANALYZE runs, the plan that the session has chosen for a statement."""
 
     tree: Node
+    _child_plans: ChildPlans
     serialization: Serialization | None = None
 
     def __init__(self, session: Session, options: Options) -> None:
@@ -129,12 +131,13 @@ class _Explainer(Destination[None]):
             if self._options.generic_plan
             else await execution.executable.for_execution(x)
         )
+        self._child_plans = ChildPlans(x, is_generic=self._options.generic_plan)
         self.times_us.setdefault("Planning Time", max(0, self._now_us() - self._began_us))
         if not self.executes:
             self.tree = await self._expected(chosen, x)
             return
         measured = await interruptible(
-            partial(Instrumentation, x.catalog.tracking(None), chosen.plan, self._now_us)
+            partial(Instrumentation, x.catalog.tracking(None), chosen.plan, self._child_plans, self._now_us)
         )
         # Describe first, so that nothing can fail after the statement has had its effects.
         root = measured.plan.root
@@ -178,7 +181,8 @@ class _Explainer(Destination[None]):
 
     async def _described(self, plan: Plan, x: ExecContext) -> Node:
         schema_of = partial(_schema_name, x.catalog) if self._options.style.verbose else None
-        describer = PlanDescriber(plan, x.env, None if self._is_generic else x.params, schema_of)
+        values = None if self._is_generic else x.params
+        describer = PlanDescriber(plan, x.env, values, schema_of, self._child_plans.of)
         return await interruptible(partial(describer.tree))
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -11,8 +11,10 @@ import msgspec
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.scalar.functions import CATALOG_ROWS
 from txndb.sql.bridge import require_yield_points
+from txndb.sql.catalog.plan_cache import Footprint
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.build_scans import ScanBuilder
+from txndb.sql.executor.child_scans import ChildOperators
 from txndb.sql.executor.codegen import (
     Batch,
     Codegen,
@@ -28,6 +30,7 @@ from txndb.sql.executor.codegen import (
     row_list,
     row_tuple,
 )
+from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.effects import Effects, SharedOnDemand, with_effects_above
 from txndb.sql.executor.indexes.nearest import distance_keys
 from txndb.sql.executor.operators import base as ops
@@ -81,6 +84,8 @@ class Builder:
         self.catalog = catalog
         self.param_count = param_count
         self.effects = Effects()
+        self.footprint = Footprint()
+        """The size of the plan, to which operators add what they compile while they run."""
         self.shares_rows = False
         """Whether an operator keeps the rows of a CTE in the statement's context."""
         self.claims_rows = False
@@ -137,15 +142,19 @@ class Builder:
 
     # --- leaves
 
-    def _row_locking(self, node: ph.IndexScan) -> ViewChoice | None:
-        """Return what applies a scan's locking clause or reads a reference table, or None if the statement's view will
-        do. Also count the scan if it locks rows for its statement, and waits.
-        """
-        if node.table.is_reference:
-            if not (node.lock or node.wait_policy):
-                return UnderCatalogLease(node.table)
+    def _note_locks(self, node: ph.IndexScan) -> None:
+        """Count a scan that locks rows for its statement and waits, and note a reference table whose rows it locks."""
+        if node.table.is_reference and (node.lock or node.wait_policy):
             self.locked_references.add(node.table.id)
         self._locking += bool(node.lock) and node.wait_policy not in ("NOWAIT", AT_FETCH)
+
+    def _row_locking(self, node: ph.IndexScan) -> ViewChoice | None:
+        """Return what applies a scan's locking clause or reads a reference table, or None if the statement's view will
+        do.
+        """
+        self._note_locks(node)
+        if node.table.is_reference and not (node.lock or node.wait_policy):
+            return UnderCatalogLease(node.table)
         locking = ScanLocking(self.catalog, node) if node.wait_policy else None
         return locking if locking is not None and locking.is_needed else None
 
@@ -166,11 +175,26 @@ class Builder:
         return scan if locking is None else LockingScan(scan, locking)
 
     def _append(self, node: ph.AppendRows) -> ops.Operator:
+        children = self._child_operators(node)
         before = self._locking
-        children = dict(zip(node.table_ids, map(self.build, node.child_plans), strict=True))
+        for sample in node.samples:
+            self._note_demands(sample)
         self._locking = min(self._locking, before + 1)  # All children together count as one locking scan.
         pruning = node.pruning
-        return Append(children, pruning, row_tuple(self.gen(), pruning.values if pruning else ()))
+        values = row_tuple(self.gen(), pruning.values if pruning else ())
+        return Append(node.table_ids, children, pruning, values, node.reverse)
+
+    def _child_operators(self, node: ph.AppendRows) -> Callable[[int, ExecContext], Awaitable[ops.Operator]]:
+        return ChildOperators(node, self.param_count, self.effects, _build_child).of
+
+    def _note_demands(self, node: ph.Physical) -> None:
+        """Record the locks and side effects of a child's scan, whose operators are built later."""
+        if isinstance(node, ph.IndexScan):
+            self._note_locks(node)
+        elif isinstance(node, ph.FilterRows):
+            self.effects.note(node.conditions)
+        for below in node.inputs():
+            self._note_demands(below)
 
     def _virtual(self, node: ph.VirtualRows) -> ops.Operator:
         if node.table.stored_rows is None:
@@ -496,6 +520,12 @@ class Builder:
             self._pairing(node.kind, node.left, inner, node.conditions),
             self._row_locking(inner),
         )
+
+
+def _build_child(catalog: Catalog, param_count: int, effects: Effects, plan: ph.Physical) -> ops.Operator:
+    builder = Builder(catalog, param_count)
+    builder.effects = effects
+    return builder.build(plan)
 
 
 def _keyed(exprs: Sequence[Expr], key_of: Callable[[SqlType], Callable[[Datum], Any] | None]) -> list[Expr]:

@@ -32,6 +32,11 @@ class Effects:
         self._on_demand = plan is not None and (plan.kind == StatementKind.SELECT or plan.may_write)
         """Whether the consumer of the operator that is being built may stop early, or observe its effects."""
 
+    @property
+    def demands(self) -> tuple[bool, bool, bool]:
+        """All that decides how the next operator is built."""
+        return self.possible, self._always, self._on_demand
+
     def below(self, build: Callable[[], Operator], *, on_demand: bool) -> Operator:
         """Call `build` to build an operator's input, and return the result.
 

@@ -13,10 +13,10 @@ from typing import Any, Final, TypeVar
 
 from txndb.errors import InternalError
 from txndb.primitives.datum import Datum
-from txndb.sql.bridge import bridged, interruptible, is_bridged, requirement_count, steps_taken
+from txndb.sql.bridge import bridged, is_bridged, requirement_count, steps_taken
+from txndb.sql.catalog.plan_cache import Footprint, compiled_bytes
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
-from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.by_key.plans import KeyedPlan, compile_by_key
 from txndb.sql.executor.codegen import FUNCTION_NODES, Row
@@ -29,6 +29,7 @@ from txndb.sql.executor.operators.base import Limit, Operator, Rows, rebatched
 from txndb.sql.executor.routine_runtime import routines_of, watching_writes
 from txndb.sql.executor.spill.stores import ResultRows
 from txndb.sql.executor.statement_snapshot import hiding_writes
+from txndb.sql.executor.variants import PlanVariants
 from txndb.sql.plan.expr import Const
 from txndb.sql.plan.logical import StatementKind
 from txndb.sql.plan.physical import (
@@ -44,20 +45,13 @@ from txndb.sql.plan.physical import (
     Physical,
     Plan,
     ProjectRows,
-    Replanner,
     Root,
-    Signature,
     SortRows,
 )
 from txndb.sql.types import EvalContext
 
 T = TypeVar("T")
 
-VARIANTS_MAX: Final = 16
-"""The most custom plans that are kept for one statement.
-
-Beyond it, an execution uses the existing plan that was made for the most similar parameter estimates.
-"""
 SHORT_ROWS: Final = 10
 """A query with a constant LIMIT of at most this counts as short: its result is held in memory, however wide it is."""
 
@@ -97,7 +91,9 @@ class Executable:
         plan: Plan,
         uses: frozenset[LookupKey] = frozenset(),
         builder: Builder | None = None,
+        footprint: Footprint | None = None,
     ) -> None:
+        self.footprint = footprint or Footprint()
         self.plan = plan
         self.uses = uses
         """The catalog look-ups that planning made."""
@@ -116,7 +112,9 @@ class Executable:
         self._has_many_rows = _may_be_long(plan.root)
         self.may_be_long = self.read_only and self._has_many_rows
         """Whether a query may return too many rows to hold in memory."""
-        self._variants = PlanVariants(self, plan.choices) if plan.choices is not None else None
+        self._variants = (
+            None if plan.choices is None else PlanVariants(self, plan.choices, self._custom, self.footprint)
+        )
         root = plan.root
         self.only_inserts = isinstance(root, InsertPlan) and root.conflict is None
         """Whether this is an INSERT without ON CONFLICT, so that every key that it locks exclusively must be absent."""
@@ -135,8 +133,14 @@ class Executable:
         """Whether this plan, or one of the custom plans that were made for it, has a function by key."""
         self.may_be_batched = self.by_key is not None and self.by_key.may_be_batched and not self.has_variants
 
+    def _custom(self, catalog: Catalog, plan: Plan, footprint: Footprint) -> Executable:
+        made = Executable(catalog, plan, footprint=footprint)
+        self.may_run_by_key |= made.by_key is not None
+        return made
+
     def _build(self, builder: Builder) -> None:
         plan = self.plan
+        builder.footprint = self.footprint
         builder.effects = Effects(plan)
         builder.parents_of = parents_to_prefetch
         steps_before = steps_taken()
@@ -157,12 +161,13 @@ class Executable:
         self.may_wait = plan.has_effects or is_large or self.handles_large_values
         if not (is_large or self.locked_references):
             self.by_key = compile_by_key(plan, self.operator, builder.catalog, self.uses)
+        self.footprint.add(compiled_bytes(steps_taken() - steps_before))
 
     def recheck(self, catalog: Catalog) -> Executable:
         """Return the compiled `Plan.recheck`. Most cursors never need it."""
         if self._recheck is None:
             assert self.plan.recheck is not None
-            self._recheck = Executable(catalog, self.plan.recheck)
+            self._recheck = Executable(catalog, self.plan.recheck, footprint=self.footprint)
         return self._recheck
 
     def parameters(self, values: Sequence[Datum]) -> Sequence[Datum]:
@@ -285,52 +290,6 @@ class Executable:
             if batch is None:
                 return
             yield batch
-
-
-class PlanVariants:
-    """The custom plans of one statement whose best plan depends on its parameter values.
-
-    They are keyed by signature: a summary of the estimates that the values lead to (`optimizer.custom_plans`).
-    """
-
-    def __init__(self, generic: Executable, choices: Replanner) -> None:
-        self._generic = generic
-        self._choices = choices
-        self._plans: dict[Signature, Executable] = {}
-        if choices.generic_signature is not None:
-            self._plans[choices.generic_signature] = generic
-
-    def find(self, params: Sequence[Datum], env: EvalContext, locking: bool) -> Executable | None:
-        """Return the plan for an execution, or None if it would have to be made."""
-        choices = self._choices
-        if choices.plans_each_time or not choices.is_current(session_of(env).info):
-            return None
-        return self._plans.get(choices.signature(params, env, locking))
-
-    async def choose(self, x: ExecContext) -> Executable:
-        """Return the plan for an execution, and make it if there is none yet."""
-        info = session_of(x.env).info
-        locking = x.locks_reads
-        if not self._choices.is_current(info):
-            self._choices = await interruptible(partial(self._choices.refreshed, info, x.env))
-            self._plans = {}
-        choices = self._choices
-        plans = self._plans
-        signature = choices.signature(x.params, x.env, locking)
-        if (found := plans.get(signature)) is not None and not choices.plans_each_time:
-            return found
-        is_kept = len(plans) < VARIANTS_MAX and not choices.plans_each_time
-        if len(plans) >= VARIANTS_MAX and (nearest := choices.nearest(signature, plans)) is not None:
-            return plans[nearest]
-
-        def make() -> Executable:
-            return Executable(x.catalog.tracking(None), choices.custom(info, x.env, x.params, locking))
-
-        made = await interruptible(partial(make))
-        if is_kept:
-            plans[signature] = made
-            self._generic.may_run_by_key |= made.by_key is not None
-        return made
 
 
 async def _counted(operator: Operator, x: ExecContext) -> tuple[int, Sequence[Row]]:

@@ -37,7 +37,8 @@ class PlanDescriber:
     """Builds the EXPLAIN tree of one plan.
 
     `values` are the parameter values to print, or None to print `$1`, `$2` and so on. `schema_of` returns the name of a
-    table's schema, and is given only for VERBOSE.
+    table's schema, and is given only for VERBOSE. `plan_child` returns the plan for a partition. Without it, only the
+    partitions from which the estimates come are shown.
     """
 
     def __init__(
@@ -46,8 +47,10 @@ class PlanDescriber:
         env: EvalContext,
         values: Sequence[Datum] | None = None,
         schema_of: Callable[[TableDesc], str] | None = None,
+        plan_child: Callable[[ph.AppendRows, int], ph.Physical] | None = None,
     ) -> None:
         self._plan = plan
+        self._plan_child = plan_child
         roots = (plan.root, *(change for _, change in plan.changes))
         self._is_single = sum(_count_relations(ph.rows_of(root)) for root in roots) <= 1
         self._printer = ExprPrinter(values, env, qualifies=not self._is_single or schema_of is not None)
@@ -227,15 +230,20 @@ class PlanDescriber:
         scans = self._scans
         alias = scans.parent_alias = scans.unique_alias(operator.alias)
         node = Node("Append")
-        kept = self._unpruned(operator)
-        for table_id, child in zip(operator.table_ids, operator.child_plans, strict=True):
-            if table_id in kept:
-                node.attach(self._node(child, wanted), "Member")
+        if self._plan_child is None:
+            members = operator.samples
+            if other_count := len(operator.table_ids) - len(members):
+                node.details["Subplans Not Shown"] = other_count
+        else:
+            table_ids = self._unpruned(operator)[:: -1 if operator.reverse else 1]
+            members = tuple(self._plan_child(operator, table_id) for table_id in table_ids)
+            if operator.pruning is not None:
+                node.details["Subplans Removed"] = len(operator.table_ids) - len(members)
+        for child in members:
+            node.attach(self._node(child, wanted), "Member")
         scans.parent_alias = ""
         scans.name_columns(operator.table, alias, operator.layout)
-        if operator.pruning is not None:
-            node.details["Subplans Removed"] = len(operator.child_plans) - len(node.children)
-        return node if operator.child_plans else Node("Result", details=dict(_NEVER))
+        return node if operator.table_ids else Node("Result", details=dict(_NEVER))
 
     def _unpruned(self, operator: ph.AppendRows) -> Sequence[int]:
         """Return the ids of the partitions that remain after pruning, or of all if the parameter values are

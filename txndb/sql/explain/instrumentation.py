@@ -8,19 +8,23 @@ operators and pushes work down to ranges just as it does without measuring.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from copy import copy
 from functools import cache, partial
 from typing import Any, Final, TypeVar
 
 from msgspec.structs import asdict, replace
 
 from txndb.sql import functions
+from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.build import Builder
+from txndb.sql.executor.child_scans import COMPILE_ROWS
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.modify.modify_table import ModifyTable
 from txndb.sql.executor.operators.aggregate import FinalAggregate
+from txndb.sql.executor.operators.append import Bridged
 from txndb.sql.executor.operators.base import Operator, Project, Rows
 from txndb.sql.executor.operators.combined_scan import Combination, CombinedScan
 from txndb.sql.executor.operators.inverted_scan import InvertedScan
@@ -28,6 +32,7 @@ from txndb.sql.executor.operators.locking_scan import LockingScan
 from txndb.sql.executor.operators.lookup_join import LookupJoin
 from txndb.sql.executor.operators.pairing import Candidates, Marks, Pairing
 from txndb.sql.executor.operators.scan import Fetcher
+from txndb.sql.explain.children import ChildPlans
 from txndb.sql.explain.nodes import Actual, Node, PlanPart
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Aggregate
@@ -120,8 +125,11 @@ class Instrumentation(Builder):
     The measurements belong to its own copy of the plan, `self.plan`, so the EXPLAIN tree must be built from that copy.
     """
 
-    def __init__(self, catalog: Catalog, plan: ph.Plan, now_us: Callable[[], int]) -> None:
+    def __init__(
+        self, catalog: Catalog, plan: ph.Plan, child_plans: ChildPlans, now_us: Callable[[], int]
+    ) -> None:
         super().__init__(catalog, len(plan.param_types))
+        self._child_plans = child_plans
         ctes: dict[int, ph.Physical] = {}
         changes = tuple((number, _copied(change, ctes)) for number, change in plan.changes)
         self.plan = replace(plan, root=_copied(plan.root, ctes), changes=changes, choices=None)
@@ -196,6 +204,22 @@ class Instrumentation(Builder):
         elif isinstance(node, ph.IndexScan) and isinstance(scan, InvertedScan):
             self._measure_search(node, scan)
         return self._meter(node).operator(built)
+
+    def _child_operators(self, node: ph.AppendRows) -> Callable[[int, ExecContext], Awaitable[Operator]]:
+        builder = copy(self)
+        builder.effects = copy(self.effects)
+        operators: dict[int, Operator] = {}
+
+        def build(table_id: int) -> Operator:
+            return Bridged(builder.build(self._child_plans.of(node, table_id)))
+
+        async def operator_of(table_id: int, x: ExecContext) -> Operator:
+            if table_id not in operators:
+                await x.yield_to_loop(COMPILE_ROWS)
+                operators[table_id] = await interruptible(partial(build, table_id))
+            return operators[table_id]
+
+        return operator_of
 
     def _pushed_down_aggregation(self, node: ph.HashAggregate) -> Operator:
         """Build and measure an aggregation that runs at the ranges.

@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from typing import Final
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
 from txndb.sql.binder.modify.arbiters import ConditionalArbiter, no_arbiter
 from txndb.sql.optimizer.context import PlanContext
 from txndb.sql.optimizer.values import Decision
-from txndb.sql.plan.physical import InsertPlan
-
-_NO_INDEX: Final = (0,)
-"""The arbiters of a plan that handles no conflict. An empty tuple would stand for all indexes."""
+from txndb.sql.plan.physical import NO_INDEX, InsertPlan
 
 
 def with_decided_arbiters(
@@ -31,18 +27,8 @@ def with_decided_arbiters(
         if not values.decide(
             Decision(arbiter, (*arbiter.target.exprs, *arbiter.index.exprs), arbiter.applies)
         ):
-            rejected |= arbiter.index_ids
+            rejected.add(arbiter.index_id)
     if values.is_deciding and rejected.issuperset(plan.conflict.arbiters):
         raise no_arbiter()
-    if plan.inheritance is not None:
-        children = {
-            table_id: _without(child, rejected) for table_id, child in plan.inheritance.children.items()
-        }
-        plan = replace(plan, inheritance=replace(plan.inheritance, children=children))
-    return _without(plan, rejected)
-
-
-def _without(plan: InsertPlan, index_ids: Collection[int]) -> InsertPlan:
-    assert plan.conflict is not None
-    arbiters = tuple(index_id for index_id in plan.conflict.arbiters if index_id not in index_ids)
-    return replace(plan, conflict=replace(plan.conflict, arbiters=arbiters or _NO_INDEX))
+    arbiters = tuple(index_id for index_id in plan.conflict.arbiters if index_id not in rejected)
+    return replace(plan, conflict=replace(plan.conflict, arbiters=arbiters or NO_INDEX))

@@ -9,6 +9,7 @@ import msgspec
 
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.hierarchy import Hierarchy, Sizes
 from txndb.sql.catalog.statistics import TableStatistics
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.optimizer import costs
@@ -70,7 +71,14 @@ class PlanContext:
         self.generation = info.statistics.generation
         self.tables: dict[int, tuple[TableDesc, TableStatistics]] = {}
         """The statistics that were read."""
+        self.hierarchies: dict[Hierarchy, Sizes] = {}
         self._statistics_source = info.statistics
+
+    def sizes(self, tables: Hierarchy) -> Sizes:
+        """Return the sizes of a hierarchy's tables."""
+        if tables not in self.hierarchies:
+            self.hierarchies[tables] = tables.sizes(self._statistics_source)
+        return self.hierarchies[tables]
 
     def statistics(self, table: TableDesc) -> TableStatistics:
         """Return a table's statistics."""

@@ -15,26 +15,28 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from math import dist
-from typing import Final
+from typing import Final, Generic, TypeVar
 
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.optimizer.context import PlanContext
 from txndb.sql.optimizer.values import ParameterEstimate
-from txndb.sql.plan.physical import Plan, Signature
+from txndb.sql.plan.physical import Signature
 from txndb.sql.types import EvalContext
 
 ESTIMATES_MAX: Final = 64
+Planned = TypeVar("Planned")
 
 
-class PlanChoices:
+class PlanChoices(Generic[Planned]):
     """The inputs that a statement's generic plan depends on, and a function that plans the statement again."""
 
-    def __init__(self, replan: Callable[[PlanContext], Plan], context: PlanContext) -> None:
+    def __init__(self, replan: Callable[[PlanContext], Planned], context: PlanContext) -> None:
         self._replan = replan
         self._settings = context.settings
         self._generation = context.generation
         self._tables = context.tables
+        self._sizes = context.hierarchies
         is_generic = context.settings.plan_cache_mode == "force_generic_plan"
         self._estimates: list[ParameterEstimate] = (
             [] if is_generic else context.estimator.values.estimates[:ESTIMATES_MAX]
@@ -55,10 +57,12 @@ class PlanChoices:
         if source.generation != self._generation:
             if any(source.of(table) is not planned_with for table, planned_with in self._tables.values()):
                 return False
+            if any(tables.sizes(source) is not planned_with for tables, planned_with in self._sizes.items()):
+                return False
             self._generation = source.generation
         return info.planner_settings == self._settings
 
-    def refreshed(self, info: SessionInfo, env: EvalContext) -> PlanChoices:
+    def refreshed(self, info: SessionInfo, env: EvalContext) -> PlanChoices[Planned]:
         """Return the plan choices for the current statistics and settings."""
         context = PlanContext(info, env)
         self._replan(context)
@@ -77,7 +81,7 @@ class PlanChoices:
         usable = [other for other in others if other[end:] == signature[end:]]
         return min(usable, key=lambda other: dist(signature[:end], other[:end]), default=None)
 
-    def custom(self, info: SessionInfo, env: EvalContext, params: Sequence[Datum], locking: bool) -> Plan:
+    def custom(self, info: SessionInfo, env: EvalContext, params: Sequence[Datum], locking: bool) -> Planned:
         """Plan the statement for the values of one execution."""
         known = params if self._estimates or self._decisions else None
         return self._replan(PlanContext(info, env, known, locking=locking, decisions=self._decisions))

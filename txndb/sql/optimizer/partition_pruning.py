@@ -7,7 +7,7 @@ understood here just prunes nothing.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -18,7 +18,20 @@ from txndb.primitives.datum import Datum
 from txndb.sql.catalog.partition_bounds import PartitionBounds
 from txndb.sql.large_values import paced, pause
 from txndb.sql.optimizer.conditions import COMMUTED, strip_widening
-from txndb.sql.plan.expr import And, Call, Expr, InList, IsTest, Or, Quantified, columns_of, is_volatile
+from txndb.sql.optimizer.context import Order
+from txndb.sql.plan.expr import (
+    And,
+    Call,
+    Col,
+    Expr,
+    InList,
+    IsTest,
+    Or,
+    Quantified,
+    columns_of,
+    conjuncts,
+    is_volatile,
+)
 from txndb.sql.plan.logical import PartitionLevel
 from txndb.sql.types.core import INTEGER_OIDS, TEXT_OIDS, SqlType, element_of
 from txndb.sql.types.ordering import elements
@@ -66,14 +79,18 @@ class Pruning:
         for child_id in filter(needed.__contains__, level.table.child_ids):
             self.refuse_moved(values, child_id)
 
-    def partitions(self, values: Sequence[Datum], table_id: int = 0) -> list[int]:
+    def partitions(self, values: Sequence[Datum], table_id: int = 0) -> Sequence[int]:
         """Return the ids of the leaf partitions to read, in order."""
         table_id = table_id or self._root
         if table_id not in self._levels:
-            return [table_id]
-        children = self._levels[table_id].table.child_ids
+            return (table_id,)
+        level = self._levels[table_id]
         test = self._tests[table_id]
-        remaining = children if test is None else filter(test(values).__contains__, children)
+        remaining: Sequence[int] = level.table.child_ids
+        if test is not None:
+            remaining = sorted(filter(None, test(values)), key=level.positions.__getitem__)
+        if len(self._levels) == 1:
+            return remaining
         return [leaf for child in remaining for leaf in self.partitions(values, child)]
 
     def _add_value(self, value: Expr) -> int:
@@ -125,6 +142,44 @@ class Pruning:
     def _comparison_test(self, partition_bounds: PartitionBounds, operator: str, value: Expr) -> Test:
         slot = self._add_value(value)
         return lambda values: partition_bounds.may_hold(operator, values[slot])
+
+
+def partition_order(
+    levels: Iterable[PartitionLevel], filters: Sequence[Expr], wanted: Order
+) -> tuple[Order, bool]:
+    """Return the prefix of an order that results from reading sorted partitions one after the other, and whether they
+    must be read from last to first.
+    """
+    directions: set[bool] = set()
+    for level in levels:
+        length, descending = _order_of_level(level, conjuncts(*filters), wanted)
+        wanted = wanted[:length]
+        directions |= descending
+    return (wanted, True in directions) if wanted and len(directions) <= 1 else ((), False)
+
+
+def _order_of_level(
+    level: PartitionLevel, conditions: Sequence[Expr], wanted: Order
+) -> tuple[int, set[bool]]:
+    """Return how many keys of an order one table's partitions keep, and in which directions they must be read."""
+    if not level.may_prune:
+        return 0, set()
+    length = 0
+    directions: set[bool] = set()
+    is_ranked = level.table.strategy == "range" and not level.partition_bounds.default
+    for part, type_ in zip(level.key, level.partition_bounds.types, strict=True):
+        if not isinstance(part, Col) or part.type.ordering != type_.ordering:
+            return length, directions
+        is_next = length < len(wanted) and wanted[length][0] == part.id
+        if any(operator == "=" for term in conditions for operator, _ in _key_comparisons(part, term)):
+            length += is_next
+        elif is_next and is_ranked and directions <= {wanted[length][1]}:
+            directions.add(wanted[length][1])
+            length += 1
+        else:
+            return length, directions
+    # Rows with the same partition key are in one partition, which sorts them by the remaining keys.
+    return len(wanted), directions
 
 
 def _holding_any(partition_bounds: PartitionBounds, array: Datum) -> set[int]:

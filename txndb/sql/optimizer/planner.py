@@ -193,7 +193,7 @@ def _must_see_writes(roots: tuple[Root, ...]) -> bool:
         has_exclusions = any(index.operators for index in root.table.indexes)
         if has_exclusions and isinstance(root, InsertPlan) and root.conflict is not None:
             return True
-        table_ids += root.inheritance.children if root.inheritance else (root.table.id,)
+        table_ids += root.inheritance.children.table_ids if root.inheritance else (root.table.id,)
     return len(set(table_ids)) < len(table_ids)
 
 
@@ -332,8 +332,8 @@ def _rewrite_dml(bind_context: BindContext, bound: BoundDml) -> Rewritten:
     if bound.kind != StatementKind.INSERT:
         logical = transform_up(logical, partial(_with_whole_rows, bound.columns))
     inheritance = bind_child_tables(bind_context, bound) if is_append_rel(bound.table) else None
-    for table_id in (bound.table.id,) if inheritance is None else inheritance.children:
-        publications.use_publications(bind_context.catalog, table_id)
+    if inheritance is None:
+        publications.use_publications(bind_context.catalog, bound.table.id)
     values, names, _ = bound.returning
     output = None if values is None else output_columns(bind_context, list(names), values)
     return Rewritten(

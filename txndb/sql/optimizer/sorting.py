@@ -92,23 +92,26 @@ def plan_sort(context: PlanContext, choose: Chooser, node: lo.Sort, wanted: Want
         if (
             not below.ordering
             and wanted.fraction < 1.0
-            and (children := _ordered_children(below, len(node.items)))
+            and (append := _of_ordered_children(below, node.items))
         ):
-            cost = sum(Wanted((), wanted.fraction * len(children)).cost_of(child) for child in children)
+            # Each table is asked for as many rows as the whole.
+            count = append.scanned_count
+            cost = costs.for_fraction(
+                append.startup_cost * count, append.cost, min(1.0, wanted.fraction * count)
+            )
             presorted_plan = replace(presorted_plan, startup_cost=cost, cost=cost)
         context.has_choices |= bool(below.ordering) and below.rows > 1
         best = presorted_plan if wanted.cost_of(presorted_plan) <= wanted.cost_of(best) else best
     return replace(best, ordering=common_prefix(order, wanted.order))
 
 
-def _ordered_children(below: ph.Physical, key_count: int) -> Sequence[ph.Physical]:
-    """Return the child plans of an Append if each is already sorted by all `key_count` sort keys, and otherwise ()."""
+def _of_ordered_children(below: ph.Physical, items: Sequence[lo.SortItem]) -> ph.AppendRows | None:
+    """Return the Append that makes a plan's rows, if the rows of each of its tables are sorted by all the items."""
     if isinstance(below, ph.ProjectRows):
-        return _ordered_children(below.input, key_count)
-    is_ordered = isinstance(below, ph.AppendRows) and all(
-        len(child.ordering) == key_count for child in below.child_plans
-    )
-    return below.inputs() if is_ordered else ()
+        return _of_ordered_children(below.input, items)
+    if not isinstance(below, ph.AppendRows) or not below.samples:
+        return None
+    return below if all(len(child.ordering) == len(items) for child in below.samples) else None
 
 
 def plan_limit(context: PlanContext, choose: Chooser, node: lo.Limit, wanted: Wanted) -> ph.Physical:
@@ -176,10 +179,10 @@ def may_skip(targets: tuple[lo.LockTarget, ...]) -> bool:
 def push_limit(node: ph.Physical, bounds: tuple[Expr, ...]) -> ph.Physical:
     """Push a limit, the sum of `bounds`, down into scans and sorts."""
     match node:
-        case ph.SortRows() if _ordered_children(node.input, len(node.items)):
+        case ph.SortRows() if _of_ordered_children(node.input, node.items):
             return replace(node, limit=bounds, input=push_limit(node.input, bounds))
         case ph.AppendRows():
-            return replace(node, child_plans=tuple(push_limit(child, bounds) for child in node.child_plans))
+            return replace(node, planner=node.planner.with_limit(bounds))
         case ph.SetOperation(op="UNION", all=True):
             return replace(node, left=push_limit(node.left, bounds), right=push_limit(node.right, bounds))
         case ph.ClaimedRows() if not may_skip(node.targets):

@@ -16,6 +16,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.kinds import Kind
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.hierarchy import Hierarchy, Shape
 from txndb.sql.catalog.partition_bounds import PartitionBounds
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.parse.lists import RowList
@@ -105,6 +106,8 @@ class PartitionLevel(msgspec.Struct, frozen=True, eq=False):
     table: TableDesc
     partition_bounds: PartitionBounds
     key: tuple[Expr, ...]
+    positions: Mapping[int, int]
+    """The position of each partition in `table.child_ids`, by its id."""
     may_prune: bool = True
     """False if the key depends on the session, so that another session's rows may be in any partition."""
     moved_ids: frozenset[int] = frozenset()
@@ -135,17 +138,45 @@ class Scan(Logical, frozen=True, eq=False):
     """
     expressions: tuple[tuple[Col, Expr], ...] = ()
     """The hidden columns that store index expressions or partial-index predicates, each with its expression."""
-    child_scans: tuple[Scan, ...] | None = None
-    """For a scan that includes partitions or inheritance children, the scan of each table that stores rows.
-
-    A child's column has the same id as this scan's column of the same name.
-    """
+    child_scans: ChildScans | None = None
+    """For a scan that includes partitions or inheritance children, the scans of the tables that store rows."""
     levels: dict[int, PartitionLevel] = {}
 
     @property
     def has_moved_partitions(self) -> bool:
         """Whether each execution must check that it needs no partition that has moved since its snapshot."""
         return any(level.moved_ids for level in self.levels.values())
+
+
+class ChildScans(msgspec.Struct, frozen=True, eq=False):
+    """The scans of the tables that store the rows of a hierarchy. Only one is bound for each shape.
+
+    A child's column has the same id as the column of the same name in the scan of the hierarchy.
+    """
+
+    hierarchy: Hierarchy
+    table_ids: tuple[int, ...]
+    by_shape: dict[Shape, Scan]
+    exceptions: dict[int, Scan]
+    """The scans of the tables that have facts which are newer than the snapshot (rule S3), by table id."""
+
+    def table(self, table_id: int) -> TableDesc:
+        """Return the descriptor that one table's scan relies on."""
+        exception = self.exceptions.get(table_id)
+        return self.hierarchy.stored[table_id] if exception is None else exception.table
+
+    def of(self, table_id: int) -> Scan:
+        """Return the scan of one table."""
+        if table_id in self.exceptions:
+            return self.exceptions[table_id]
+        table = self.hierarchy.stored[table_id]
+        example = self.by_shape[self.hierarchy.shapes[table_id]]
+        return msgspec.structs.replace(example, table=table, alias=table.name)
+
+    @property
+    def examples(self) -> list[Scan]:
+        """Scans among which every table has one with the same columns and indexes."""
+        return [*self.by_shape.values(), *self.exceptions.values()]
 
 
 class VirtualScan(Logical, frozen=True, eq=False):

@@ -6,8 +6,8 @@ that an operator passes on keep their slots, so that most operators need not cop
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from typing import Final, Literal, Protocol
+from collections.abc import Hashable, Iterable, Iterator, Sequence
+from typing import Final, Literal, Protocol, TypeVar
 
 import msgspec
 
@@ -22,11 +22,13 @@ from txndb.sql.plan.cursor_locks import CursorLocks
 from txndb.sql.plan.expr import Aggregate, Col, Expr, WindowCall
 from txndb.sql.plan.logical import (
     ApplyKind,
+    ChildScans,
     FromItem,
     JoinKind,
     LockTarget,
     Logical,
     PartitionLevel,
+    Scan,
     SortItem,
     StatementKind,
 )
@@ -259,24 +261,49 @@ class PartitionPruning(Protocol):
     values: list[Expr]
     """The expressions that the scan's conditions compare with partition keys."""
 
-    def partitions(self, values: Sequence[Datum]) -> list[int]:
+    def partitions(self, values: Sequence[Datum]) -> Sequence[int]:
         """Return the ids of the leaf partitions to read, given the results of the expressions in `self.values`."""
 
     def refuse_moved(self, values: Sequence[Datum]) -> None:
         """Raise 40001 if matching rows may be in a partition that has moved since the snapshot (rule S3)."""
 
 
+class ChildScanPlanner(Protocol):
+    """Plans the scans of the tables below an `AppendRows`. `optimizer.append` implements it."""
+
+    def identity(self) -> Hashable:
+        """Return a value that is equal only for planners that make interchangeable plans for a table."""
+
+    def plan(
+        self, child: Scan, info: SessionInfo, env: EvalContext, params: Sequence[Datum] | None, locking: bool
+    ) -> tuple[Physical, Replanner[Physical] | None]:
+        """Plan one table's scan. Also return what plans it again, if the best plan depends on estimates."""
+
+    def with_limit(self, bounds: tuple[Expr, ...]) -> ChildScanPlanner:
+        """Return a planner whose scans may stop after as many rows as the sum of `bounds`."""
+
+
 class AppendRows(Physical, frozen=True, eq=False, kw_only=True):
-    """Concatenates the rows of a table's partitions or inheritance children. `pruning`, if set, selects among them."""
+    """Concatenates the rows of a table's partitions or inheritance children. `pruning`, if set, selects among them.
+
+    Each table's scan is planned when an execution first reads it.
+    """
 
     table: TableDesc
     alias: str
-    child_plans: tuple[Physical, ...]
     table_ids: tuple[int, ...]
+    child_scans: ChildScans
+    planner: ChildScanPlanner
+    samples: tuple[Physical, ...]
+    """Plans for the largest tables, and for one of each shape. The estimates come from these, which never run."""
+    scanned_count: int
+    """How many tables an execution is expected to read."""
     pruning: PartitionPruning | None = None
+    reverse: bool = False
+    """Whether the tables are read from last to first."""
 
     def inputs(self) -> tuple[Physical, ...]:
-        return self.child_plans
+        return self.samples
 
 
 class VirtualRows(Physical, frozen=True, eq=False, kw_only=True):
@@ -598,6 +625,19 @@ PARTITION_CHECK: Final = ""
 """The name that marks a partition's bound condition among the `checks` of a DML plan."""
 
 
+NO_INDEX: Final = (0,)
+"""The arbiters of a plan that handles no conflict. An empty tuple would stand for all indexes."""
+
+
+class ChildTargets(Protocol):
+    """Makes the plans for writing to the tables of a hierarchy. `binder.modify.child_tables` implements it."""
+
+    table_ids: tuple[int, ...]
+
+    def plan(self, table_id: int, conflict: ConflictClause | None) -> InsertPlan:
+        """Return a table's checks, generated columns and arbiters, as an `InsertPlan` with an empty source."""
+
+
 class InheritancePlan(msgspec.Struct, frozen=True, eq=False):
     """The plans for writing to the partitions or inheritance children of `table`, the target of a DML statement.
 
@@ -607,8 +647,7 @@ class InheritancePlan(msgspec.Struct, frozen=True, eq=False):
     table: TableDesc
     levels: dict[int, PartitionLevel]
     condition: Expr
-    children: dict[int, InsertPlan]
-    """The checks and generated columns of each child table, by table id, as an `InsertPlan` with an empty source."""
+    children: ChildTargets
 
 
 class InsertPlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
@@ -697,8 +736,11 @@ It encodes whether the execution locks its reads, and roughly how many rows its 
 """
 
 
-class Replanner(Protocol):
-    """Plans a statement again for other parameter values or statistics. `optimizer.custom_plans` implements it."""
+Planned_co = TypeVar("Planned_co", covariant=True)
+
+
+class Replanner(Protocol[Planned_co]):
+    """Plans a statement or a scan again for other parameter values or statistics (`optimizer.custom_plans`)."""
 
     plans_each_time: bool
     """Whether `plan_cache_mode` demands a new plan for every execution."""
@@ -708,7 +750,7 @@ class Replanner(Protocol):
     def is_current(self, info: SessionInfo) -> bool:
         """Whether the statistics and settings are still those of the generic plan."""
 
-    def refreshed(self, info: SessionInfo, env: EvalContext) -> Replanner:
+    def refreshed(self, info: SessionInfo, env: EvalContext) -> Replanner[Planned_co]:
         """Return a replanner for the current statistics and settings."""
 
     def signature(self, params: Sequence[Datum], env: EvalContext, locking: bool) -> Signature:
@@ -717,7 +759,9 @@ class Replanner(Protocol):
     def nearest(self, signature: Signature, others: Iterable[Signature]) -> Signature | None:
         """Return the most similar of some signatures whose plan is correct for an execution, if there is one."""
 
-    def custom(self, info: SessionInfo, env: EvalContext, params: Sequence[Datum], locking: bool) -> Plan:
+    def custom(
+        self, info: SessionInfo, env: EvalContext, params: Sequence[Datum], locking: bool
+    ) -> Planned_co:
         """Plan the statement for the values of one execution."""
 
 
@@ -733,7 +777,7 @@ class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     """For a cursor with a locking clause, the rows that it locks."""
     recheck: Plan | None = None
     """If a cursor locks its rows at FETCH, its query for given rows of the locked tables."""
-    choices: Replanner | None = None
+    choices: Replanner[Plan] | None = None
     """Plans the statement again. It is None unless other parameter values or statistics might change the plan."""
     param_types: tuple[SqlType, ...] = ()
     outer_count: int = 0

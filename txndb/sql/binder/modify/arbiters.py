@@ -22,8 +22,6 @@ from txndb.sql.binder.scalar.compat import as_written_now
 from txndb.sql.binder.scalar.expressions import ExprBinder
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
-from txndb.sql.catalog.inheritance import children_of
-from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.parse import ast
 from txndb.sql.plan.canonical import canonical, late_constants
 from txndb.sql.plan.expr import And, Const, Expr, columns_of, conjuncts
@@ -45,9 +43,9 @@ class UniqueKey(NamedTuple):
 
 
 class ConditionalArbiter(msgspec.Struct, frozen=True, eq=False):
-    """An index that is an arbiter for some values of late constants. `index_ids` also has its partitions' indexes."""
+    """An index that is an arbiter for some values of late constants."""
 
-    index_ids: frozenset[int]
+    index_id: int
     index: UniqueKey
     target: UniqueKey
 
@@ -88,7 +86,7 @@ def infer_arbiters(table: TableDesc, node: ast.OnConflict, named: ExprBinder, st
             index_ids.append(index.id)
         elif is_canonical and _may_describe(target, key):
             index_ids.append(index.id)
-            conditional.append(ConditionalArbiter(_with_partitions(st.catalog, table, index), key, target))
+            conditional.append(ConditionalArbiter(index.id, key, target))
     if not index_ids:
         raise no_arbiter()
     return Arbiters(tuple(index_ids), tuple(conditional))
@@ -165,16 +163,4 @@ def _has_keys(target: UniqueKey, index: UniqueKey) -> bool:
         (without_collate_clause(expr), expr.type.ordering) in orderings
         for expr in target.keys
         if without_collate_clause(expr) is not expr
-    )
-
-
-def _with_partitions(catalog: Catalog, table: TableDesc, index: IndexDesc) -> frozenset[int]:
-    """Return the ids of an index, and of the indexes that the table's partitions at any depth have for it."""
-    return frozenset([index.id]).union(
-        *(
-            _with_partitions(catalog, child, part)
-            for child in (children_of(catalog, table) if table.strategy else ())
-            for part in child.named_indexes
-            if part.parent_id == index.stable_id
-        )
     )

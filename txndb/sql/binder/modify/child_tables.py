@@ -1,50 +1,123 @@
 """Binds the constraints, generated columns and keys that DML needs for each partition or inheritance child.
 
 INSERT INTO p VALUES (1), where p has the partitions p1 and p2
-=> one InsertPlan for p1 and one for p2, each with its own CHECKs and partition constraint
+=> an InsertPlan for p1 or p2 when a row first goes there, with its own CHECKs and partition constraint
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
+from functools import partial
+from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from txndb.sql.binder.modify.dml import BoundDml, DmlBinder, default_of
-from txndb.sql.binder.modify.fk_relations import use_children, use_parents
+from txndb.sql.binder.modify.fk_relations import ForeignKeyLookups
 from txndb.sql.binder.query.from_clause import make_scan, over_columns
-from txndb.sql.binder.query.inheritance import levels_of, partition_condition, stored_row
+from txndb.sql.binder.query.inheritance import (
+    AncestorKey,
+    ancestor_keys,
+    levels_of,
+    partition_condition,
+    routes_to,
+    stored_row,
+)
 from txndb.sql.binder.scope import BindContext
+from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, is_rowid
-from txndb.sql.catalog.inheritance import parent_index, parents_of, storage_tables_of, table_of
+from txndb.sql.catalog.hierarchy import Hierarchy, hierarchy
+from txndb.sql.catalog.publications import use_publications
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.plan.expr import Col, Const, Expr, columns_of, transform
 from txndb.sql.plan.logical import StatementKind
-from txndb.sql.plan.physical import POLICY_CHECK, ConflictClause, ConstantRows, InheritancePlan, InsertPlan
+from txndb.sql.plan.physical import (
+    NO_INDEX,
+    PARTITION_CHECK,
+    POLICY_CHECK,
+    ConflictClause,
+    ConstantRows,
+    InheritancePlan,
+    InsertPlan,
+)
 from txndb.sql.types.core import TEXT
 
 
 def bind_child_tables(st: BindContext, bound: BoundDml) -> InheritancePlan:
-    """Bind a separate plan for each table that stores the rows of a partitioned or inherited DML target.
+    """Bind what is needed to write to the tables that store the rows of a partitioned or inherited DML target.
 
     `bound` was bound against the append relation, which presents the parent and all its descendants as one table.
     """
-    table = table_of(st.catalog, bound.table.id)
+    tables = hierarchy(st.catalog, bound.table)
+    table = tables.root
     exprs = over_columns(st, bound.table, bound.columns)
-    levels = levels_of(exprs, table)
+    levels = levels_of(exprs, tables)
     assigned = [position for position, _ in bound.assignments]
     keyed = {col.name for level in levels.values() for part in level.key for col in columns_of(part).values()}
     may_move = any(table.column_at(position).name in keyed for position in assigned)
-    children = storage_tables_of(st.catalog, table)
-    st.calls |= may_move or bound.conflict is not None or any(child.triggers for child in children)
-    plans = {child.id: _bind_child(st, bound, child) for child in children}
-    return InheritancePlan(table, levels, partition_condition(exprs, table), plans)
+    has_triggers = any(child.triggers for child in tables.examples.values())
+    st.calls |= may_move or bound.conflict is not None or has_triggers
+    st.relations.update(dict.fromkeys(tables.stored_ids))
+    adds_rows = bound.kind != StatementKind.DELETE
+    removes_rows = bound.kind != StatementKind.INSERT or bound.conflict is not None
+    st.catalog.cached(
+        ("written hierarchy", table.id, adds_rows, removes_rows),
+        partial(_look_up_related, table, adds_rows=adds_rows, removes_rows=removes_rows),
+    )
+    return InheritancePlan(table, levels, partition_condition(exprs, table), _ChildTargets(st, bound, tables))
 
 
-def _bind_child(st: BindContext, bound: BoundDml, table: TableDesc) -> InsertPlan:
-    st.relations[table.id] = None
-    if bound.kind != StatementKind.DELETE:
-        use_parents(st.catalog, table)
-    if bound.kind != StatementKind.INSERT or bound.conflict is not None:
-        use_children(st.catalog, table)
+def _look_up_related(table: TableDesc, catalog: Catalog, *, adds_rows: bool, removes_rows: bool) -> None:
+    """Look up the foreign keys and publications of all tables of a hierarchy, so that its writers depend on them."""
+    lookups = ForeignKeyLookups(catalog)
+    for child in hierarchy(catalog, table).stored.values():
+        yield_point(4)
+        if adds_rows:
+            lookups.use_parents(child)
+        if removes_rows:
+            lookups.use_children(child)
+        use_publications(catalog, child.id)
+
+
+class _BoundShape(NamedTuple):
+    """The plan for the tables of one shape, without the checks and arbiters that name a table or its indexes."""
+
+    plan: InsertPlan
+    columns: tuple[Col, ...]
+    ancestors: list[AncestorKey]
+
+
+class _ChildTargets:
+    """Makes the plan of any table from that of its shape, without binding anything."""
+
+    def __init__(self, st: BindContext, bound: BoundDml, tables: Hierarchy) -> None:
+        self.table_ids = tables.stored_ids
+        self._bound = bound
+        self._tables = tables
+        self._shapes = {shape: _bind_shape(st, bound, table) for shape, table in tables.examples.items()}
+
+    def plan(self, table_id: int, conflict: ConflictClause | None) -> InsertPlan:
+        table = self._tables.stored[table_id]
+        plan, columns, ancestors = self._shapes[self._tables.shapes[table_id]]
+        checks = [*_policy_checks(self._bound, table, columns), *plan.checks]
+        if ancestors:
+            checks.append((PARTITION_CHECK, routes_to(table_id, ancestors)))
+        if conflict is not None:
+            own = [index.id for index in table.all_indexes if self._is_part(table, index, conflict.arbiters)]
+            conflict = ConflictClause(NO_INDEX if conflict.arbiters == NO_INDEX else tuple(own), False)
+        return replace(plan, table=table, checks=tuple(checks), conflict=conflict)
+
+    def _is_part(self, table: TableDesc, index: IndexDesc, wanted_ids: tuple[int, ...]) -> bool:
+        """Whether the index is a partition, at any depth, of one of the wanted indexes of the statement's target."""
+        if not index.parent_id or table is self._tables.root:
+            return False
+        parent = self._tables.tables[table.parent_ids[0]]
+        above = next((one for one in parent.all_indexes if one.stable_id == index.parent_id), None)
+        return above is not None and (above.id in wanted_ids or self._is_part(parent, above, wanted_ids))
+
+
+def _bind_shape(st: BindContext, bound: BoundDml, table: TableDesc) -> _BoundShape:
+    yield_point(len(table.columns))
     binder = DmlBinder(st)
     cols = make_scan(st, table, table.name).columns
     given = {c.name: col for c, col in zip(bound.table.columns, bound.columns, strict=True) if not c.hidden}
@@ -54,20 +127,15 @@ def _bind_child(st: BindContext, bound: BoundDml, table: TableDesc) -> InsertPla
             cells[column.position] = default_of(st, column)
         elif not column.hidden and column.name in given:
             cells[column.position] = given[column.name]
-    conflict = None
-    if bound.conflict is not None:
-        wanted = bound.conflict.arbiters
-        arbiters = [i.id for i in (table.primary, *table.indexes) if _is_part(st.catalog, table, i, wanted)]
-        conflict = ConflictClause(tuple(arbiters), False)
-    return InsertPlan(
+    plan = InsertPlan(
         table=table,
         source=ConstantRows(layout={}, width=len(cells), exprs=()),
         layout={col.id: c.position for c, col in zip(table.columns, cols, strict=True)},
-        checks=(*_policy_checks(bound, table, cols), *binder.checks(table, cols)),
+        checks=binder.checks(replace(table, bound=None), cols),
         generated=binder.generated(table, cols),
-        conflict=conflict,
         from_root=tuple(cells),
     )
+    return _BoundShape(plan, cols, ancestor_keys(over_columns(st, table, cols, "check constraints"), table))
 
 
 def _policy_checks(bound: BoundDml, table: TableDesc, cols: Sequence[Col]) -> Iterator[tuple[str, Expr]]:
@@ -82,11 +150,3 @@ def _policy_checks(bound: BoundDml, table: TableDesc, cols: Sequence[Col]) -> It
     for name, test in bound.checks:
         if name.startswith(POLICY_CHECK):
             yield name, transform(test, lambda part: same.get(part.id) if isinstance(part, Col) else None)
-
-
-def _is_part(catalog: Catalog, table: TableDesc, index: IndexDesc, wanted: Collection[int]) -> bool:
-    """Whether the index is a partition, at any depth, of one of the `wanted` indexes."""
-    above = parent_index(catalog, table, index)
-    return above is not None and (
-        above.id in wanted or _is_part(catalog, parents_of(catalog, table)[0], above, wanted)
-    )

@@ -7,6 +7,7 @@ DELETE FROM t WHERE CURRENT OF c        => DELETE FROM t WHERE id = key_part(cur
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
@@ -16,7 +17,8 @@ from txndb.sql.binder.query.system_columns import Ctid, ctid_of, key_space
 from txndb.sql.binder.scalar.functions import make_operator
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.descriptors import TableDesc
-from txndb.sql.catalog.inheritance import storage_tables_of, table_of
+from txndb.sql.catalog.hierarchy import hierarchy
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Col, Const, Expr, Param
 from txndb.sql.plan.logical import Scan
@@ -30,11 +32,10 @@ def key_columns(
 ) -> tuple[StoredKeys, int, tuple[Expr, ...]]:
     """Return the first two fields of a scan's `RowSource`, and the expressions of its columns."""
     catalog = st.catalog.tracking(None)
-    stored = storage_tables_of(catalog, table_of(catalog, table.id)) if is_append_rel(table) else [table]
-    keys = {
-        one.id: StoredKey(key_space(catalog, one).table_id, one.primary.columns, one.primary.id)
-        for one in stored
-    }
+    if is_append_rel(table):
+        keys = catalog.cached(("stored keys", table.id), partial(_keys_of_children, table))
+    else:
+        keys = {table.id: _stored_key(catalog, table)}
     ctid = ctid_of(catalog, table, cols)
     if isinstance(ctid.fn, Ctid):
         return keys, ctid.fn.space.table_id, ctid.args
@@ -43,6 +44,14 @@ def key_columns(
         0,
         (Call(RECORD, "row_key", ctid.args, lambda table_id, row: keys[table_id].of(row), volatility="s"),),
     )
+
+
+def _keys_of_children(table: TableDesc, catalog: Catalog) -> StoredKeys:
+    return {child.id: _stored_key(catalog, child) for child in hierarchy(catalog, table).stored.values()}
+
+
+def _stored_key(catalog: Catalog, table: TableDesc) -> StoredKey:
+    return StoredKey(key_space(catalog, table).table_id, table.primary.columns, table.primary.id)
 
 
 def hidden_keys(st: BindContext, query: ast.Query, scope: Scope, width: int) -> list[Expr]:

@@ -43,7 +43,7 @@ from txndb.sql.catalog.descriptors import (
     column_type,
     holds_index_expression,
 )
-from txndb.sql.catalog.inheritance import hierarchy_of, storage_tables_of
+from txndb.sql.catalog.hierarchy import Hierarchy, hierarchy
 from txndb.sql.catalog.newer_facts import NewerTableError
 from txndb.sql.catalog.rowtypes import use_type
 from txndb.sql.catalog.snapshot import Relation
@@ -52,6 +52,7 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Case, Col, Const, Expr, IsTest, walk
 from txndb.sql.plan.logical import (
     Barrier,
+    ChildScans,
     Filter,
     FromItem,
     JoinKind,
@@ -286,17 +287,33 @@ def named_scan(st: BindContext, table: TableDesc, alias: str, *, only: bool) -> 
     if not has_descendants(table, only=only):
         return make_scan(st, table, alias)
     scan = make_scan(st, expand_inheritance(table), alias)
-    shared = {col.name: col for col in scan.columns[:-2]}
-    child_scans = []
-    below = {one.id: _as_of_snapshot(st, one, only=only) for one in hierarchy_of(st.catalog, table)}
-    for stored in () if only else storage_tables_of(st.catalog, table):
-        child = below[stored.id]
-        st.scanned_tables.add(child.id)
+    tables = hierarchy(st.catalog, table)
+    if only:
+        return Scan(scan.columns, scan.table, alias, child_scans=ChildScans(tables, (), {}, {}))
+    levels = levels_of(over_columns(st, scan.table, scan.columns), tables)
+    return Scan(scan.columns, scan.table, alias, child_scans=_child_scans(st, tables, scan), levels=levels)
+
+
+def _child_scans(st: BindContext, tables: Hierarchy, parent: Scan) -> ChildScans:
+    shared = {col.name: col for col in parent.columns[:-2]}
+
+    def scan_of(child: TableDesc) -> Scan:
+        yield_point(len(child.columns))
         own = zip(child.columns, make_scan(st, child, "").columns, strict=True)
         cols = [col if column.hidden else shared.get(col.name, col) for column, col in own]
-        child_scans.append(Scan(tuple(cols), child, child.name, expressions=_held(st, child, cols)))
-    levels = {} if only else levels_of(over_columns(st, scan.table, scan.columns), table)
-    return Scan(scan.columns, scan.table, alias, child_scans=tuple(child_scans), levels=levels)
+        return Scan(tuple(cols), child, child.name, expressions=_held(st, child, cols))
+
+    st.scanned_tables.update(tables.stored_ids)
+    newer = [
+        _as_of_snapshot(st, tables.tables[table_id], only=False)
+        for table_id in sorted(tables.tables.keys() & st.catalog.newer_facts.keys())
+    ]
+    return ChildScans(
+        tables,
+        tables.stored_ids,
+        {shape: scan_of(child) for shape, child in tables.examples.items()},
+        {child.id: scan_of(child) for child in newer if not child.strategy},
+    )
 
 
 def _as_of_snapshot(st: BindContext, table: TableDesc, *, only: bool) -> TableDesc:

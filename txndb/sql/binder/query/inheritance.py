@@ -2,7 +2,7 @@
 
 Statements are bound against a synthetic descriptor (see `expand_inheritance`). It has the parent's columns, plus two
 hidden ones: the id of the table that stores a row, and the row as that table stores it. The scan stays one node through
-all rewrite rules, and physical planning turns it into one scan per table.
+all rewrite rules, and each table's scan is planned when an execution first needs it.
 
     SELECT a FROM p, where p has the partitions p1 and p2
     => Scan(p) with the child scans Scan(p1) and Scan(p2)
@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -20,7 +20,8 @@ from txndb.primitives.datum import Datum
 from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.scalar.expressions import ExprBinder
 from txndb.sql.catalog.descriptors import ALWAYS_NULL, ColumnDesc, TableDesc
-from txndb.sql.catalog.inheritance import ancestors_of, hierarchy_of, visible_columns
+from txndb.sql.catalog.hierarchy import Hierarchy
+from txndb.sql.catalog.inheritance import ancestors_of, visible_columns
 from txndb.sql.catalog.partition_bounds import PartitionBounds, bounds_of
 from txndb.sql.plan.expr import And, Call, Col, Const, Expr
 from txndb.sql.plan.logical import PartitionLevel
@@ -87,17 +88,17 @@ def partition_key(exprs: ExprBinder, table: TableDesc) -> tuple[Expr, ...]:
     )
 
 
-def levels_of(exprs: ExprBinder, table: TableDesc) -> dict[int, PartitionLevel]:
-    """Return the `PartitionLevel` of this table and of each partitioned table below it, by table id."""
-    return {one.id: _level_of(exprs, one) for one in hierarchy_of(exprs.st.catalog, table) if one.strategy}
+def levels_of(exprs: ExprBinder, tables: Hierarchy) -> dict[int, PartitionLevel]:
+    """Return the `PartitionLevel` of each partitioned table of a hierarchy, by table id."""
+    return {table.id: _level_of(exprs, table, tables) for table in tables.partitioned}
 
 
-def _level_of(exprs: ExprBinder, table: TableDesc) -> PartitionLevel:
+def _level_of(exprs: ExprBinder, table: TableDesc, tables: Hierarchy) -> PartitionLevel:
     catalog = exprs.st.catalog
     count_before = exprs.st.session_value_count
     key = partition_key(exprs, table)
     may_prune = exprs.st.session_value_count == count_before
-    level = PartitionLevel(table, bounds_of(catalog, table), key, may_prune=may_prune)
+    level = PartitionLevel(table, bounds_of(catalog, table), key, tables.positions, may_prune=may_prune)
     newer = catalog.newer_facts_of(table.id)
     if newer is None or not newer.moved_child_ids:
         return level
@@ -105,14 +106,35 @@ def _level_of(exprs: ExprBinder, table: TableDesc) -> PartitionLevel:
     return replace(level, moved_ids=newer.moved_child_ids, former_bounds=former_bounds)
 
 
+class AncestorKey(NamedTuple):
+    """The partition key of a table above a partition, bound over the partition's columns."""
+
+    table_id: int
+    partition_bounds: PartitionBounds
+    key: tuple[Expr, ...]
+
+
+def ancestor_keys(exprs: ExprBinder, table: TableDesc) -> list[AncestorKey]:
+    """Bind the partition keys of the tables above a partition, nearest first."""
+    catalog = exprs.st.catalog
+    return [
+        AncestorKey(parent.id, bounds_of(catalog, parent), partition_key(exprs, parent))
+        for parent in ancestors_of(catalog, table)
+    ]
+
+
 def partition_condition(exprs: ExprBinder, table: TableDesc) -> Expr:
     """Bind the partition constraint: whether a row routes to this table at every level. It is never NULL."""
-    catalog = exprs.st.catalog
+    return routes_to(table.id, ancestor_keys(exprs, table))
+
+
+def routes_to(table_id: int, ancestors: Sequence[AncestorKey]) -> Expr:
+    """Return the constraint of any partition whose columns the keys of `ancestors` fit."""
     tests = []
-    for parent in ancestors_of(catalog, table):
-        takes = partial(_takes, bounds_of(catalog, parent), table.id)
-        tests.append(Call(BOOL, f"is in {table.id}", partition_key(exprs, parent), takes, strict=False))
-        table = parent
+    for parent in ancestors:
+        takes = partial(_takes, parent.partition_bounds, table_id)
+        tests.append(Call(BOOL, f"is in {table_id}", parent.key, takes, strict=False))
+        table_id = parent.table_id
     return And(BOOL, tuple(tests)) if len(tests) > 1 else tests[0] if tests else Const(BOOL, True)
 
 

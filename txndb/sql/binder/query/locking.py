@@ -19,12 +19,11 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.binder.query.inheritance import is_append_rel, key_of
+from txndb.sql.binder.query.inheritance import key_of
 from txndb.sql.binder.query.policies import lockable
 from txndb.sql.binder.scalar.expressions import BindsQueries
 from txndb.sql.binder.scope import Scope
 from txndb.sql.catalog.descriptors import TableDesc
-from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.readset import writers_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.parse import ast
@@ -179,9 +178,10 @@ def with_keys(plan: Logical, keys: list[Col]) -> Logical:
 def _note_as_writer(catalog: Catalog, scan: Scan) -> None:
     """Locking a row counts as writing to its table (rule Y5)."""
     table = catalog.descriptors.get(scan.table.id)
-    if isinstance(table, TableDesc):
-        tables = hierarchy_of(catalog.tracking(None), table) if is_append_rel(scan.table) else [table]
-        catalog.note(writers_of(one.id) for one in tables)
+    if scan.child_scans is not None:
+        catalog.note(scan.child_scans.hierarchy.writers_keys)
+    elif isinstance(table, TableDesc):
+        catalog.note((writers_of(table.id),))
 
 
 def _with_locks(queries: BindsQueries, plan: Logical, wanted: Wanted) -> Logical:

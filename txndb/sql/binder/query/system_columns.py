@@ -23,7 +23,8 @@ from txndb.sql.binder.query.inheritance import TABLEOID, is_append_rel, key_of
 from txndb.sql.binder.scalar.row_keys import WHOLE_TABLE
 from txndb.sql.binder.scope import ScopeColumn
 from txndb.sql.catalog.descriptors import TableDesc
-from txndb.sql.catalog.inheritance import ancestors_of, storage_tables_of, table_of, visible_columns
+from txndb.sql.catalog.hierarchy import Shape, hierarchy
+from txndb.sql.catalog.inheritance import ancestors_of, visible_columns
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.plan.expr import Call, Case, Col, Const, Expr, IsTest
 from txndb.sql.types.context import EvalContext
@@ -49,7 +50,7 @@ class ChildCtid(msgspec.Struct, frozen=True, eq=False):
     It takes the id of the table that stores the row, and the stored row.
     """
 
-    keys: Mapping[int, tuple[KeySpace, Sequence[int]]]
+    keys: Mapping[int, tuple[KeySpace, tuple[int, ...]]]
     """The key space and the positions of the key columns, by table id."""
 
     def locate(self, table_id: int, row: Sequence[Datum]) -> tuple[KeySpace, Key]:
@@ -80,11 +81,13 @@ def ctid_of(catalog: Catalog, table: TableDesc, cols: Sequence[Col]) -> Call:
             by_position = {column.position: col for column, col in zip(table.columns, cols, strict=True)}
             key = tuple(by_position[position] for position in table.primary.columns)
         else:
-            children = storage_tables_of(catalog, table_of(catalog, table.id))
-            ctid = ChildCtid(
-                {child.id: (key_space(catalog, child), child.primary.columns) for child in children}
-            )
+            ctid = catalog.cached(("ctid", table.id), partial(_child_ctid, table))
     return Call(TID, "ctid", key, ctid, volatility="s", needs="session")
+
+
+def _child_ctid(table: TableDesc, catalog: Catalog) -> ChildCtid:
+    children = hierarchy(catalog, table).stored.values()
+    return ChildCtid({child.id: (key_space(catalog, child), child.primary.columns) for child in children})
 
 
 def system_columns(
@@ -106,11 +109,12 @@ def system_columns(
     catalog = catalog.tracking(None)  # Reading one table must not block DDL on other tables of its hierarchy.
     xmin = xmin_of(tuple(visible.values()))
     if is_append_rel(table):
-        children = storage_tables_of(catalog, table_of(catalog, table.id))
+        tables = hierarchy(catalog, table)
         positions = {
-            child.id: [column.position for column in visible_columns(child).values()] for child in children
+            shape: [column.position for column in visible_columns(child).values()]
+            for shape, child in tables.examples.items()
         }
-        xmin = Call(XID, "xmin", key, partial(_child_checksum, positions), volatility="s")
+        xmin = Call(XID, "xmin", key, partial(_child_checksum, tables.shapes, positions), volatility="s")
     values = {
         "ctid": ctid_of(catalog, table, cols),
         "xmin": of_row(xmin),
@@ -136,8 +140,10 @@ def _checksum(*values: Datum) -> int:
     return crc32(pack_row(list(map(written, values)))) & 0x7FFF_FFFF or 1
 
 
-def _child_checksum(positions: Mapping[int, Sequence[int]], table_id: int, row: Sequence[Datum]) -> int:
-    return _checksum(*[row[position] for position in positions[table_id]])
+def _child_checksum(
+    shapes: Mapping[int, Shape], positions: Mapping[Shape, Sequence[int]], table_id: int, row: Sequence[Datum]
+) -> int:
+    return _checksum(*[row[position] for position in positions[shapes[table_id]]])
 
 
 def with_upsert_xmax(columns: Sequence[ScopeColumn], was_updated: Col) -> list[ScopeColumn]:

@@ -102,7 +102,8 @@ def revealed_positions(table: TableDesc, storage_tables: Iterable[TableDesc]) ->
 def row_key_of(scan: Scan) -> Call:
     """Return the expression for the keys of a scan's rows."""
     if scan.child_scans is not None:
-        return Call(BYTEA, ROW_KEY, scan.columns[-2:], ChildRowKey(child.table for child in scan.child_scans))
+        children = scan.child_scans.hierarchy.stored.values()
+        return Call(BYTEA, ROW_KEY, scan.columns[-2:], ChildRowKey(children))
     cols = {column.position: col for column, col in zip(scan.table.columns, scan.columns, strict=True)}
     return Call(BYTEA, ROW_KEY, tuple(map(cols.__getitem__, scan.table.primary.columns)), RowKey(scan.table))
 
@@ -130,7 +131,7 @@ def bind_row_key(st: BindContext, scope: Scope, node: ast.ColumnRef) -> Expr | N
     if st.resolver is not None:
         raise FeatureNotSupportedError(f"a stored definition cannot use {name}", position=node.pos)
     (scan,) = scans
-    stored = (scan,) if scan.child_scans is None else scan.child_scans
+    stored = (scan,) if scan.child_scans is None else scan.child_scans.examples
     positions = revealed_positions(scan.table, (child.table for child in stored))
     if positions is None:
         raise FeatureNotSupportedError(

@@ -108,7 +108,7 @@ class ChildCache:
 
     def note(self, codec: TableCodec, _old: Rows, new: Rows, _writer: StatementState, /) -> None:
         """Record the written rows that refer to a cached key."""
-        table = self._search.tables.get(codec.table.id)
+        table = self._search.table(codec.table.id)
         if table is None or not new or not self._cached:
             return
         if self._x.catalog.descriptors.get(codec.table.id) != table.codec.table:  # A trigger has altered it.

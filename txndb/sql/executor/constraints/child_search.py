@@ -7,7 +7,7 @@ the rows that it finds: the existence keys of the removed keys keep new children
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final, cast
 
@@ -15,8 +15,10 @@ from txndb.encoding.keys import prefix_end
 from txndb.errors import LockTimeoutError
 from txndb.primitives.datum import Datum
 from txndb.sql import types
-from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
-from txndb.sql.catalog.inheritance import children_of, reshaper
+from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc, column_type
+from txndb.sql.catalog.hierarchy import Hierarchy, hierarchy
+from txndb.sql.catalog.inheritance import reshaper
+from txndb.sql.catalog.partition_bounds import bounds_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Codegen, Row
 from txndb.sql.executor.constraints.foreign_keys import Reference, RemovedKeys, reference_of, scalar_part_of
@@ -27,7 +29,7 @@ from txndb.sql.executor.table import IndexCodec, TableCodec, has_nulls
 from txndb.sql.executor.writes.writer import in_turns, txn_of
 from txndb.sql.plan.expr import Col, InList, Param
 from txndb.sql.types.context import SEQUENTIAL, EvalContext
-from txndb.sql.types.core import BOOL
+from txndb.sql.types.core import BOOL, INTEGER_OIDS
 from txndb.sql.types.ordering import key_form
 from txndb.txn.api import Lock, ReadView, ScanOptions, Txn, existence_key_of
 from txndb.txn.buffer.key_set import KeySet
@@ -45,25 +47,71 @@ Choice = Callable[["TableSearch", Rows], Awaitable[Rows]]
 class ChildSearch:
     """The search for the children of one foreign key, in its table or in all partitions of that table.
 
-    For a temporal foreign key, it disregards the PERIOD.
+    It searches only the partitions whose bounds admit a removed key, and compiles each search at first use. For a
+    temporal foreign key, it disregards the PERIOD.
     """
 
     def __init__(self, catalog: Catalog, reference: Reference) -> None:
-        root = reference.child.table
-        copies = [reference_of(catalog, *copy) for copy in _stored_copies(catalog, root, reference.desc)]
-        if reference.desc.has_period:
-            copies = [scalar_part_of(catalog, copy) for copy in copies]
-        self.tables = {copy.child.table.id: TableSearch(copy, root) for copy in copies}
-        """The search in each table that stores rows, by its id."""
-        self.descriptors = [root, *(table.codec.table for table in self.tables.values())]
+        self._catalog = catalog.tracking(None)
+        self._root = reference.child.table
+        self._desc = reference.desc
+        self._hierarchy = hierarchy(catalog, self._root) if self._root.strategy else None
+        self.descriptors = self._hierarchy.tables if self._hierarchy else {self._root.id: self._root}
+        """The foreign key's table and its partitions, by id."""
+        self._parent_positions = _routable_columns(reference)
+        self._searches: dict[int, TableSearch] = {}
+
+    def table(self, table_id: int) -> TableSearch | None:
+        """Return the search in a table, or None if it stores no children."""
+        table = self.descriptors.get(table_id)
+        return None if table is None or table.strategy else self._search_in(table)
+
+    def _search_in(self, table: TableDesc) -> TableSearch:
+        if table.id not in self._searches:
+            reference = reference_of(self._catalog, table, self._copy_in(table))
+            if self._desc.has_period:
+                reference = scalar_part_of(self._catalog, reference)
+            self._searches[table.id] = TableSearch(reference, self._root)
+        return self._searches[table.id]
+
+    def _copy_in(self, table: TableDesc) -> ForeignKeyDesc:
+        """Return a partition's copy of the foreign key."""
+        if table.id == self._root.id:
+            return self._desc
+        above = self._copy_in(self.descriptors[table.parent_ids[0]])
+        return next(key for key in table.foreign_keys if key.parent_id == above.id)
+
+    def _tables(self, table: TableDesc, removed: RemovedKeys) -> Iterator[tuple[TableSearch, RemovedKeys]]:
+        """Yield the search in each partition of a table that may hold children, with the keys that they may have."""
+        if not table.strategy:
+            yield self._search_in(table), removed
+            return
+        for child_id, keys in self._by_partition(table, removed):
+            yield from self._tables(self.descriptors[child_id], keys)
+
+    def _by_partition(self, table: TableDesc, removed: RemovedKeys) -> Iterable[tuple[int, RemovedKeys]]:
+        positions = [
+            self._parent_positions.get((part.column, column_type(part).ordering))
+            for part in table.partition_key
+        ]
+        if None in positions:
+            return ((child_id, removed) for child_id in table.child_ids)
+        find = bounds_of(self._catalog, table).find
+        groups: dict[int, RemovedKeys] = {}
+        for key, row in removed.items():
+            if child_id := find([row[position] for position in cast(list[int], positions)]):
+                groups.setdefault(child_id, {})[key] = row
+        order = cast(Hierarchy, self._hierarchy).positions
+        return sorted(groups.items(), key=lambda group: order[group[0]])
 
     async def find(
         self, removed: RemovedKeys, x: ExecContext, lock: Lock, *, needs_one: bool = False
     ) -> AsyncIterator[tuple[TableSearch, Rows]]:
         """Yield the children of these keys with their table. With `needs_one`, the caller stops at the first."""
         snapshot = txn_of(x).snapshot
-        for table in self.tables.values():
-            async for rows in table.find(removed, x, lock, needs_one=needs_one):
+        for table, keys in self._tables(self._root, removed):
+            await x.yield_to_loop(SEARCH_WORK)
+            async for rows in table.find(keys, x, lock, needs_one=needs_one):
                 if snapshot is not None and lock is Lock.EXCLUSIVE:
                     # In a table that was rewritten, the timestamp of a row does not show its age.
                     snapshot.require_visible(*table.codec.primary.spans[0])
@@ -74,8 +122,9 @@ class ChildSearch:
         self, removed: RemovedKeys, guards: Collection[bytes], choose: Choice, x: ExecContext
     ) -> AsyncIterator[tuple[TableSearch, Rows]]:
         """Lock and yield only the children that `choose` returns. The existence keys of `guards` keep new ones out."""
-        for table in self.tables.values():
-            async for rows in table.find_guarded(removed, guards, x, Lock.SHARED, choose):
+        for table, keys in self._tables(self._root, removed):
+            await x.yield_to_loop(SEARCH_WORK)
+            async for rows in table.find_guarded(keys, guards, x, Lock.SHARED, choose):
                 yield table, rows
 
     def rows_to_change(self, removed: RemovedKeys, x: ExecContext) -> AsyncIterator[Rows]:
@@ -83,16 +132,22 @@ class ChildSearch:
         return rebatched(table.to_root(rows) async for table, rows in self.find(removed, x, Lock.EXCLUSIVE))
 
 
-def _stored_copies(
-    catalog: Catalog, table: TableDesc, desc: ForeignKeyDesc
-) -> Iterator[tuple[TableDesc, ForeignKeyDesc]]:
-    """Yield a table with its foreign key or, if it is partitioned, each leaf partition with its copy of the key."""
-    if not table.strategy:
-        yield table, desc
-        return
-    for partition in children_of(catalog, table):
-        copy = next(key for key in partition.foreign_keys if key.parent_id == desc.id)
-        yield from _stored_copies(catalog, partition, copy)
+def _routable_columns(reference: Reference) -> dict[tuple[str, object], int]:
+    """Return the position of the parent's column for each child's column that its values can be routed by.
+
+    The keys are the child's column names with their orderings, which the partition key must have too.
+    """
+    pairs = list(zip(reference.columns, reference.parent_columns, strict=True))
+    positions: dict[tuple[str, object], int] = {}
+    for own, referenced in pairs[:-1] if reference.desc.has_period else pairs:
+        column = reference.child.table.column_at(own)
+        ours, theirs = column_type(column), column_type(reference.parent.table.column_at(referenced))
+        is_same_type = ours.oid == theirs.oid or {ours.oid, theirs.oid} <= INTEGER_OIDS
+        if is_same_type and (
+            ours.ordering == theirs.ordering or not (ours.is_nondeterministic or theirs.is_nondeterministic)
+        ):
+            positions[column.name, ours.ordering] = referenced
+    return positions
 
 
 class TableSearch:

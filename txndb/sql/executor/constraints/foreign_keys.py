@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from txndb.errors import ConcurrentUpdateError, InternalError, SqlError, sql_error
@@ -359,11 +360,19 @@ def reference_of(catalog: Catalog, child: TableDesc, desc: ForeignKeyDesc) -> Re
 
 def references_to(catalog: Catalog, table: TableDesc) -> list[Reference]:
     """Return the enforced foreign keys to a table, in the order in which their checks and actions run."""
-    found: list[Reference] = []
-    for child in catalog.referencing(table.id):
-        keys = [desc for desc in child.foreign_keys if desc.table_id == table.id and not desc.parent_id]
-        found += [reference_of(catalog, child, desc) for desc in keys if desc.enforced]
-    return sorted(found, key=lambda reference: reference.desc.id)
+    keys = catalog.cached(("foreign keys to", table.id), partial(_foreign_keys_to, table.id))
+    return [reference_of(catalog, child, desc) for child, desc in keys if desc.enforced]
+
+
+def _foreign_keys_to(table_id: int, catalog: Catalog) -> list[tuple[TableDesc, ForeignKeyDesc]]:
+    """Return the foreign keys to a table with their tables, by id, without the copies that partitions have."""
+    keys = [
+        (child, desc)
+        for child in catalog.referencing(table_id)
+        for desc in child.foreign_keys
+        if desc.table_id == table_id and not desc.parent_id
+    ]
+    return sorted(keys, key=lambda pair: pair[1].id)
 
 
 def parents_to_prefetch(table: TableDesc, rows: Rows, x: ExecContext) -> list[bytes]:

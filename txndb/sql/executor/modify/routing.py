@@ -7,12 +7,14 @@ the columns of the named table, then the id of the child, then the row as the ch
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from typing import Final
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import TableDesc, table_fields
 from txndb.sql.catalog.inheritance import positions_in, reshaper, visible_columns
 from txndb.sql.executor.build import Builder
+from txndb.sql.executor.child_scans import COMPILE_ROWS
 from txndb.sql.executor.codegen import Codegen, Row, batch_project, row_condition, row_tuple
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.modify.relation import ResultRelation
@@ -21,6 +23,10 @@ from txndb.sql.executor.writes.writer import in_turns
 from txndb.sql.plan.logical import PartitionLevel
 from txndb.sql.plan.physical import PARTITION_CHECK, InsertPlan, ModifyPlan
 from txndb.sql.types import format_text
+
+CHILD_BYTES: Final = 8 * 1024
+CHILD_COLUMN_BYTES: Final = 256
+"""The estimated size of a `ChildRelation`."""
 
 
 class ChildRelation(ResultRelation):
@@ -60,6 +66,7 @@ class TupleRouter:
         assert plan.inheritance is not None
         self._builder = builder
         self._plan = plan.inheritance
+        self._conflict = plan.conflict if isinstance(plan, InsertPlan) else None
         self._layout = plan.layout
         self._width = plan.table.next_position
         self.table = self._plan.table
@@ -72,9 +79,9 @@ class TupleRouter:
 
     def child(self, table_id: int) -> ChildRelation:
         if table_id not in self._children:
-            self._children[table_id] = ChildRelation(
-                self._builder, self._plan.children[table_id], self.table, self._layout
-            )
+            plan = self._plan.children.plan(table_id, self._conflict)
+            self._children[table_id] = ChildRelation(self._builder, plan, self.table, self._layout)
+            self._builder.footprint.add(CHILD_BYTES + CHILD_COLUMN_BYTES * len(plan.table.columns))
         return self._children[table_id]
 
     def locate(self, row: Row) -> tuple[ResultRelation, Row]:
@@ -135,10 +142,14 @@ class TupleRouter:
         async for piece in in_turns(len(rows)):
             for at in piece:
                 try:
-                    groups.setdefault(self.route(rows[at], x), []).append(at)
+                    child = self.route(rows[at], x)
                 except SqlError as error:
                     error.row = at
                     return groups, error
+                if child not in groups:
+                    groups[child] = []
+                    await x.yield_to_loop(COMPILE_ROWS)
+                groups[child].append(at)
         return groups, None
 
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 
+from txndb.sql.bridge import bridged
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows, with_batch
@@ -12,27 +13,48 @@ from txndb.sql.plan.physical import PartitionPruning
 
 
 class Append(Operator):
-    """Emits the rows of the children that are not pruned. `values` computes the values that `pruning` depends on."""
+    """Emits the rows of the tables that are not pruned. `values` computes the values that `pruning` depends on."""
 
-    children: Mapping[int, Operator]
+    table_ids: Sequence[int]
+    child: Callable[[int, ExecContext], Awaitable[Operator]]
     pruning: PartitionPruning | None
     values: Callable[..., Row]
+    reverse: bool
 
-    async def _chosen(self, x: ExecContext) -> Iterable[Operator]:
-        if self.pruning is None:
-            return self.children.values()
-        values = await x.call(self.values, ())
-        await paced_call(self.pruning.refuse_moved, values)
-        return [self.children[one] for one in await paced_call(self.pruning.partitions, values)]
+    async def _chosen_ids(self, x: ExecContext) -> Iterable[int]:
+        table_ids = self.table_ids
+        if self.pruning is not None:
+            values = await x.call(self.values, ())
+            await paced_call(self.pruning.refuse_moved, values)
+            table_ids = await paced_call(self.pruning.partitions, values)
+        return reversed(table_ids) if self.reverse else table_ids
 
     async def collect(self, x: ExecContext) -> Rows:
         rows: Rows = []
-        for child in await self._chosen(x):
-            more = await child.collect(x)
+        for table_id in await self._chosen_ids(x):
+            more = await (await self.child(table_id, x)).collect(x)
             rows = with_batch(x, rows, more) if rows else more
         return rows
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        for child in await self._chosen(x):
-            async for batch in child.batches(x):
+        for table_id in await self._chosen_ids(x):
+            async for batch in (await self.child(table_id, x)).batches(x):
                 yield batch
+
+
+class Bridged(Operator):
+    """Runs a child's scan on a greenlet, because its code has yield points that its statement did not know of."""
+
+    input: Operator
+
+    async def collect(self, x: ExecContext) -> Rows:
+        return await bridged(self.input.collect(x))
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        batches = self.input.batches(x)
+
+        async def more() -> Rows | None:
+            return await anext(batches, None)
+
+        while (batch := await bridged(more())) is not None:
+            yield batch

@@ -51,7 +51,7 @@ def _indexed_argument(call: Aggregate, rows: lo.Logical) -> Col | None:
     if not isinstance(scan, lo.Scan) or has_locks(scan) or column is None or column.type.oid == BPCHAR.oid:
         return None
     fixed = constant_columns(scan.filters).keys() - {column.id}
-    scans = (scan,) if scan.child_scans is None else scan.child_scans
+    scans = (scan,) if scan.child_scans is None else scan.child_scans.examples
     return column if all(_has_index(child, column, fixed) for child in scans) else None
 
 

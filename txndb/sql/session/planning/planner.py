@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable
 from functools import partial
+from typing import Final
 
 from txndb.errors import PLAN_CHANGED, FeatureNotSupportedError, RetryError, SqlError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
@@ -17,6 +18,7 @@ from txndb.sql.binder.scalar.coerce import LiteralNeededError
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.leases import CatalogOutdatedError
+from txndb.sql.catalog.plan_cache import Footprint
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.rowtypes import use_type
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
@@ -30,8 +32,13 @@ from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.planning.conflicts import describe_conflict
 from txndb.sql.session.planning.source import Source
-from txndb.sql.session.shared.services import PLAN_TEXT_LIGHT
 from txndb.sql.types.core import names_objects, type_by_oid
+
+CHARACTER_BYTES: Final = 100
+"""What a plan keeps of binding its statement takes about this much for each character."""
+KEY_BYTES: Final = 50
+"""The size of a look-up key or a table id in a plan's sets."""
+TEXT_ENTRY_BYTES: Final = 300
 
 
 def check_same_columns(
@@ -265,20 +272,9 @@ class Planner:
         executable = self.valid_plan(catalog, source)
         if executable is None:
             self._context.check_database(catalog)
-            plan, uses, bind_context = self._plan(catalog, source, block)
-            # Compiling can fail too, and must not do so because of an outdated catalog.
-            block.catalog_use.use(uses, plan)
-            untracked = bind_context.catalog.tracking(None)
-            # A routine chooses the parameters' types by the fields that its row variables have.
-            for type_ in plan.param_types:
-                use_type(untracked, type_.oid)
-            executable = Executable(untracked, plan, uses)
-            executable.inputs = CacheInputs(bind_context.catalog)
-            executable.reads_catalog = (
-                bind_context.reads_catalog
-                or bind_context.resolves_names
-                or any(map(names_objects, plan.param_types))
-            )
+            executable = self._compile(*self._plan(catalog, source, block), block)
+            executable.footprint.add(CHARACTER_BYTES * len(source.text))
+            # The plan is cached even if the lease has run out meanwhile, so that the next attempt need not plan again.
             self.cache_plan(source, executable)
         if executable.plan.wants_constants and source.literals:
             source.restore_literals(self._services, executable.plan.wants_constants)
@@ -288,15 +284,35 @@ class Planner:
         self._context.use_catalog(catalog, block)
         return executable
 
+    def _compile(
+        self, plan: Plan, uses: frozenset[LookupKey], bind_context: BindContext, block: Block
+    ) -> Executable:
+        untracked = bind_context.catalog.tracking(None)
+        try:
+            # A routine chooses the parameters' types by the fields that its row variables have.
+            for type_ in plan.param_types:
+                use_type(untracked, type_.oid)
+            executable = Executable(untracked, plan, uses)
+        except TxndbError:
+            block.catalog_use.use(uses, plan)  # This raises instead if the catalog is outdated.
+            raise
+        executable.inputs = CacheInputs(bind_context.catalog)
+        executable.reads_catalog = (
+            bind_context.reads_catalog
+            or bind_context.resolves_names
+            or any(map(names_objects, plan.param_types))
+        )
+        table_count = len(plan.relations) + len(plan.scanned_tables or ())
+        executable.footprint.add(KEY_BYTES * (len(uses) + len(executable.inputs) + table_count))
+        return executable
+
     def cache_plan(self, source: Source, executable: Executable) -> None:
         """Put a plan into the cache."""
         if source.variables is None and source.is_cacheable:
-            length = len(source.text)
-            self._services.plans.put(
-                self._cache_key(source), executable, length if length > PLAN_TEXT_LIGHT else 0
-            )
+            self._services.plans.put(self._cache_key(source), executable, executable.footprint)
             if executable.plan.procedure is None:
-                self._services.plans.put(source.text, executable.read_only)
+                size = Footprint(TEXT_ENTRY_BYTES + len(source.text))
+                self._services.plans.put(source.text, executable.read_only, size)
 
     async def plan_for_describe(self, source: Source, block: Block) -> Plan:
         """Plan a statement only to learn its parameter and result types.

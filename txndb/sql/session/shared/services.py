@@ -19,9 +19,9 @@ from txndb.sql.backup.archive import Location
 from txndb.sql.catalog.columnar import ColumnarCopies
 from txndb.sql.catalog.id_allocator import IdAllocator
 from txndb.sql.catalog.leases import CatalogLeases
+from txndb.sql.catalog.plan_cache import PlanCache
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import VirtualSchemas
-from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.references.cache import ReferenceCache
 from txndb.sql.executor.sequences.cache import SequenceCache
 from txndb.sql.executor.sequences.functions import sequence_functions
@@ -51,21 +51,14 @@ from txndb.txn.api import KV, ProgramCompiler
 from txndb.txn.tracing import Span
 
 PROCESS_ID_NODES: Final = 1 << 11
-PLANS_CACHED: Final = 1024
-PLANS_TEXT_MAX: Final = 2 * 1024 * 1024
-"""The limit on the total length of the statements whose plans are cached. It bounds memory, since a plan with many
-parameters is about 100 times as large as its text.
-"""
-PLAN_TEXT_LIGHT: Final = 1024
-"""Statements up to this length do not count toward `PLANS_TEXT_MAX`. Only `PLANS_CACHED` limits them."""
 SYNTAX_CACHE_SIZE: Final = 512
 SYNTAX_TEXT_MAX: Final = 16 * 1024
 """The longest text whose syntax tree is cached. An ORM's query lists every column, and can have several kilobytes."""
 SYNTAX_TOTAL_MAX: Final = 1024 * 1024
 """The limit on the total length of the texts whose syntax trees are cached."""
 FOLDED_CACHE_SIZE: Final = 128
-SHAPES_CACHED: Final = 2 * PLANS_CACHED
-SHAPES_TEXT_MAX: Final = PLANS_TEXT_MAX
+SHAPES_CACHED: Final = 16 * 1024
+SHAPES_TEXT_MAX: Final = 2 * 1024 * 1024
 """The limit on the total length of the cached shapes."""
 
 
@@ -149,11 +142,6 @@ class Cache(Generic[Entry]):
             oldest, _ = self._entries.popitem(last=False)
             self._weight -= self._weights.pop(oldest, 0)
 
-    def remove_if(self, is_useless: Callable[[Entry], bool]) -> None:
-        for key in [key for key, entry in self._entries.items() if is_useless(entry)]:
-            del self._entries[key]
-            self._weight -= self._weights.pop(key, 0)
-
     def clear(self) -> None:
         """Remove all entries."""
         self._entries.clear()
@@ -228,7 +216,7 @@ class SqlServices:
         self.sequences = SequenceCache(kv, lambda: self.host.node, monotonic_us)
         self.references = ReferenceCache(budget, monotonic_us)
         self.compile_program = compile_program
-        self.plans: Cache[Executable | bool] = Cache(PLANS_CACHED, PLANS_TEXT_MAX)
+        self.plans = PlanCache(budget)
         """Maps (text, parameter types, role, …) to an Executable, and a text alone to whether it is read-only."""
         self.syntax: Cache[list[ast.Statement]] = Cache(SYNTAX_CACHE_SIZE, SYNTAX_TOTAL_MAX)
         """The parsed statements of each text."""
