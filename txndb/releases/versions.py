@@ -286,3 +286,5 @@ class Since:
     """Stored definitions and routines mark that their XML functions are corrected (`binder.scalar.compat`)."""
     REVISED_UNACCENT: Final = 22
     """A database may have the unaccent rules of PostgreSQL 18."""
+    PARTITION_LOCKS: Final = 22
+    """A foreign key to a partitioned table locks existence keys only in the partition (rule K15)."""

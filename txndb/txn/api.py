@@ -362,6 +362,10 @@ class Txn(ReadView, Protocol):
         """
 
     @property
+    def first_cluster_version(self) -> int:
+        """The cluster version that was in use when the attempt began."""
+
+    @property
     def may_use_guards(self) -> bool:
         """Whether a constraint's check may read without locks, once it has shut out conflicting writers (rule K13)."""
 

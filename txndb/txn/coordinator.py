@@ -67,6 +67,7 @@ class Transaction:
 
     def __init__(self, gateway: Gateway, age: tuple[Timestamp, bytes] | None) -> None:
         self._gateway = gateway
+        self.first_cluster_version = gateway.version_in_use
         self.start = gateway.clock.now()
         self.start_wall_us = gateway.clock.source.wall_us()
         attempt_id = new_attempt_id(gateway, self.start)

@@ -1,7 +1,8 @@
 """Tests partition DDL under concurrent writes: no row may be lost, duplicated or stored in the wrong partition.
 
 The `ddl` workload runs this alongside its own tables. Updates move rows between partitions, at SERIALIZABLE and at READ
-COMMITTED. Meanwhile one partition is repeatedly split off the default partition and merged back.
+COMMITTED. Meanwhile one partition is repeatedly split off the default partition and merged back. The partitioned
+table `labels` refers to the rows, and follows them through cascades.
 """
 
 from __future__ import annotations
@@ -15,14 +16,23 @@ from txndb.workloads.api import SqlClient
 
 _ITEMS: Final = 4
 _PLACES: Final = 9
-_EXPECTED: Final = (SqlState.UNDEFINED_TABLE, SqlState.DUPLICATE_TABLE)
-"""Expected errors: the middle partition does not exist, or already exists."""
+_EXPECTED: Final = (SqlState.UNDEFINED_TABLE, SqlState.DUPLICATE_TABLE, SqlState.FOREIGN_KEY_VIOLATION)
+"""Expected errors: the middle partition does not exist, already exists or has labels, or a label's item has moved."""
 _SET_UP: Final = (
     "CREATE TABLE shelves (item INT, place INT, PRIMARY KEY (place, item)) PARTITION BY RANGE (place)",
     "CREATE TABLE shelves_low PARTITION OF shelves FOR VALUES FROM (0) TO (3)",
     "CREATE TABLE shelves_rest PARTITION OF shelves DEFAULT",
     f"INSERT INTO shelves SELECT i, 2 * i FROM generate_series(0, {_ITEMS - 1}) i",
+    "CREATE TABLE labels (item INT, place INT, FOREIGN KEY (place, item) REFERENCES shelves "
+    "ON UPDATE CASCADE ON DELETE CASCADE) PARTITION BY RANGE (place)",
+    "CREATE TABLE labels_low PARTITION OF labels FOR VALUES FROM (0) TO (4)",
+    f"CREATE TABLE labels_high PARTITION OF labels FOR VALUES FROM (4) TO ({_PLACES})",
 )
+_LABEL: Final = (
+    "DELETE FROM labels WHERE place = {place}",
+    "INSERT INTO labels SELECT item, place FROM shelves WHERE item = {item}",
+)
+_ORPHANS: Final = "SELECT item, place FROM labels EXCEPT SELECT item, place FROM shelves"
 _MOVE: Final = ("UPDATE shelves SET place = {place} WHERE item = {item}",)
 _CARVE: Final = (
     "CREATE TABLE shelves_mid (place INT NOT NULL, item INT NOT NULL)",
@@ -50,11 +60,15 @@ class Shelves:
             await client.single(sql, writes=True)
 
     async def change(self, client: SqlClient) -> None:
-        """Move a row, or attach or detach a partition."""
+        """Move or label a row, or attach or detach a partition."""
         rng = self.rng
-        steps = rng.choice((_MOVE, _MOVE, _MOVE, _CARVE, _GIVE_BACK))
+        steps = rng.choice((_MOVE, _MOVE, _MOVE, _LABEL, _LABEL, _CARVE, _GIVE_BACK))
         drawn = {"item": rng.randrange(_ITEMS), "place": rng.randrange(_PLACES)}
-        begin = rng.choice(("BEGIN", "BEGIN ISOLATION LEVEL READ COMMITTED")) if steps is _MOVE else "BEGIN"
+        begin = (
+            rng.choice(("BEGIN", "BEGIN ISOLATION LEVEL READ COMMITTED"))
+            if steps in (_MOVE, _LABEL)
+            else "BEGIN"
+        )
 
         async def write() -> None:
             for sql in steps:
@@ -71,10 +85,12 @@ class Shelves:
         await client.operation("shelve", None, steps[0].format(**drawn), perform)
 
     async def compare(self, client: SqlClient) -> None:
-        """Look up every partition key value, and check that each item is found exactly once."""
+        """Look up every partition key value, and check that each item is found exactly once, and each label's item."""
         sql = f"SELECT item FROM generate_series(0, {_PLACES}) i, LATERAL (SELECT * FROM shelves WHERE place = i) s"
 
         async def read() -> list[Any]:
+            if orphans := (await client.statement(_ORPHANS)).rows:
+                self.problems.append(f"table labels refers to missing rows of shelves: {orphans}")
             return sorted(int(item) for (item,) in (await client.statement(sql)).rows)
 
         async def perform() -> None:

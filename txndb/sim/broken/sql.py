@@ -17,6 +17,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.index_data import backfill
 from txndb.sql.executor import exclusion
 from txndb.sql.executor.constraints import foreign_keys
+from txndb.sql.executor.constraints.foreign_keys import Reference, RemovedKeys
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.bucket_merge import BucketMerge
 from txndb.sql.executor.operators.lock_and_recheck import LockAndRecheck
@@ -37,7 +38,7 @@ from txndb.sql.session.blocks.snapshot_isolation import HiddenIndexes
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.session.shortcuts.pending import Pending
-from txndb.txn.api import Lock, ReadView, Txn, scan_each
+from txndb.txn.api import Lock, ReadView, Txn, existence_key_of, scan_each
 from txndb.txn.reads.snapshots import SnapshotReads
 from txndb.txn.reads.transaction_snapshot import PinnedSnapshot
 
@@ -122,6 +123,11 @@ async def _absent_unlocked(places: list[bytes], txn: Txn) -> list[bytes | None]:
     return [None] * len(places)
 
 
+async def _existence_keys_of_old_nodes(self: Reference, parents: RemovedKeys, x: ExecContext) -> list[bytes]:
+    """Break rule K15: a removal locks the keys of the partitioned table, although checks lock only the partition's."""
+    return list(map(existence_key_of, parents))
+
+
 _first_elements = BoundsCode._first_elements
 
 
@@ -166,6 +172,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "K11": [Variant(LockAndRecheck, "_choose", _restarting_alone)],
     "K13": [Variant(exclusion, "lock_guards", lambda groups, x: x.txn.guarded_view())],
     "K13-period": [Variant(foreign_keys, "_lock_periods", lambda keys, txn: asyncio.sleep(0))],
+    "K15": [Variant(Reference, "existence_keys", _existence_keys_of_old_nodes)],
     "D11": [Variant(CatalogUse, "must_lock_reads", lambda self, plan: False), _WRITERS_NOT_SHUT_OUT],
     "D11-parent": [
         Variant(CatalogUse, "is_uncommitted", lambda self, table, foreign_key: False),

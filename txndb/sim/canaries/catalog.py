@@ -233,6 +233,11 @@ CANARIES: Final = (
         "K13-period", "a child does not lock the periods that it overlaps", script="stories/K13_checks_queue"
     ),
     Canary(
+        "K15",
+        "a removal locks the partitioned table, and a check the partition",
+        script="stories/K15_partition_locks",
+    ),
+    Canary(
         "D11",
         "a migration at READ COMMITTED reads its table without locks",
         scene=MIGRATIONS,

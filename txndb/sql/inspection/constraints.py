@@ -69,7 +69,7 @@ class _ForeignKeyCheck:
             return await uncovered_rows(reference, rows, x, x.catalog, x.view)
         keys = reference.keys_of(rows)
         rows_by_key = dict(zip(keys, rows, strict=True))
-        parents = await x.view.get(reference.places_of(rows_by_key, x.catalog))
+        parents = await x.view.get(reference.places_of(rows_by_key))
         missing = {key for key, parent in zip(rows_by_key, parents, strict=True) if parent is None}
         return [row for key, row in zip(keys, rows, strict=True) if key in missing]
 

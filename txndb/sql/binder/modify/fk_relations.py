@@ -42,6 +42,21 @@ def tested_columns(table: TableDesc, constraint: ForeignKeyDesc | IndexDesc) -> 
     )
 
 
+def foreign_keys_to(catalog: Catalog, table_id: int) -> list[tuple[TableDesc, ForeignKeyDesc]]:
+    """Return the foreign keys to a table with their tables, by id, without the copies that partitions have."""
+    return catalog.cached(("foreign keys to", table_id), partial(_find_foreign_keys_to, table_id))
+
+
+def _find_foreign_keys_to(table_id: int, catalog: Catalog) -> list[tuple[TableDesc, ForeignKeyDesc]]:
+    keys = [
+        (child, key)
+        for child in catalog.referencing(table_id)
+        for key in child.foreign_keys
+        if key.table_id == table_id and not key.parent_id
+    ]
+    return sorted(keys, key=lambda pair: pair[1].id)
+
+
 class ForeignKeyLookups:
     """Makes the look-ups for some written tables. It follows each table's foreign keys only once."""
 

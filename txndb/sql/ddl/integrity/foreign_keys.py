@@ -103,7 +103,7 @@ async def test_rows(
     async def collect_keys(rows: list[Row]) -> None:
         rows = reference.rows_to_check([], rows)
         rows_by_key = dict(zip(reference.keys_of(rows), rows, strict=True))
-        referenced_keys.add_all(reference.places_of(rows_by_key, c.catalog))
+        referenced_keys.add_all(reference.places_of(rows_by_key))
 
     async def report_first_violation(rows: list[Row]) -> None:
         if view is None:
@@ -131,7 +131,7 @@ async def _orphans(c: DdlContext, reference: Reference, rows: list[Row], view: R
     if reference.desc.has_period:
         return await uncovered_rows(reference, rows, c.x, c.catalog, view)
     rows_by_key = dict(zip(reference.keys_of(rows), rows, strict=True))
-    parents = await view.get(reference.places_of(rows_by_key, c.catalog))
+    parents = await view.get(reference.places_of(rows_by_key))
     return [row for row, parent in zip(rows_by_key.values(), parents, strict=True) if parent is None]
 
 

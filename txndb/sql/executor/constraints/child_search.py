@@ -7,7 +7,7 @@ the rows that it finds: the existence keys of the removed keys keep new children
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final, cast
 
@@ -31,7 +31,7 @@ from txndb.sql.plan.expr import Col, InList, Param
 from txndb.sql.types.context import SEQUENTIAL, EvalContext
 from txndb.sql.types.core import BOOL, INTEGER_OIDS
 from txndb.sql.types.ordering import key_form
-from txndb.txn.api import Lock, ReadView, ScanOptions, Txn, existence_key_of
+from txndb.txn.api import Lock, ReadView, ScanOptions, Txn
 from txndb.txn.buffer.key_set import KeySet
 
 KEYS_AT_ONCE = 2048
@@ -119,9 +119,9 @@ class ChildSearch:
                 yield table, rows
 
     async def find_chosen(
-        self, removed: RemovedKeys, guards: Collection[bytes], choose: Choice, x: ExecContext
+        self, removed: RemovedKeys, guards: list[bytes], choose: Choice, x: ExecContext
     ) -> AsyncIterator[tuple[TableSearch, Rows]]:
-        """Lock and yield only the children that `choose` returns. The existence keys of `guards` keep new ones out."""
+        """Lock and yield only the children that `choose` returns. The existence keys `guards` keep new ones out."""
         for table, keys in self._tables(self._root, removed):
             await x.yield_to_loop(SEARCH_WORK)
             async for rows in table.find_guarded(keys, guards, x, Lock.SHARED, choose):
@@ -203,7 +203,7 @@ class TableSearch:
         is_exact = self._depth == len(self._parent_column)
         # The children of a reference table do not lock its existence keys.
         if not is_exact and txn_of(x).may_use_guards and not self._reference.parent.table.is_reference:
-            return self.find_guarded(removed, removed, x, lock)
+            return self.find_guarded(removed, None, x, lock)
         if self._index is None:
             return self._lock_table(removed, x, lock)
         return self._scan_index(self._index, removed, x, lock, needs_one=needs_one)
@@ -215,20 +215,22 @@ class TableSearch:
     async def find_guarded(
         self,
         removed: RemovedKeys,
-        guards: Collection[bytes],
+        guards: list[bytes] | None,
         x: ExecContext,
         lock: Lock,
         choose: Choice | None = None,
     ) -> AsyncIterator[Rows]:
         """Find the children without locks, and then lock them. If one is gone by then, it may have got another primary
-        key, so the search is repeated."""
+        key, so the search is repeated. The guards are by default the existence keys of the removed keys."""
         txn = txn_of(x)
+        if guards is None:
+            guards = await self._reference.existence_keys(removed, x)
         codec = self.codec
         returned = KeySet(txn.memory, txn.attempt_id)
         is_complete = False
         while not is_complete:
             is_complete = True
-            view = await txn.guarded_view(list(map(existence_key_of, guards)))
+            view = await txn.guarded_view(guards)
             async for seen in self._scan_unlocked(removed, x, view):
                 keys = codec.primary.unique_keys(seen if choose is None else await choose(self, seen))
                 keys = sorted(set(keys).difference(returned.among(keys)))

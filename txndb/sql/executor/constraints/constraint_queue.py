@@ -181,7 +181,7 @@ class _QueueRun:
                 removed = removed_by_source[key.source] = key.removed_keys(change)
             if removed:
                 if (cache := lookahead.cache_for(key)) is None:
-                    await lock_removed_keys(removed, x)
+                    await lock_removed_keys(key.action.reference, removed, x)
                 await key.apply(removed, change.new, x, cache)
 
 

@@ -13,13 +13,13 @@ Invariants:
 4. Under snapshot isolation, a parent must also be in the snapshot, and must not have been removed since (rule I1).
 5. A child with a PERIOD locks the existence keys of the parents that it overlaps, and then that of its other columns,
    on which removals that lock their reads queue. It scans the parents' index without a lock where rule K13 allows that.
+6. The existence keys of a partitioned parent are in its partitions (rule K15).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Final
 
 from txndb.errors import ConcurrentUpdateError, InternalError, SqlError, sql_error
@@ -27,11 +27,17 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.resources.limits import KEY_BYTES_MAX
 from txndb.sql import types
+from txndb.sql.binder.modify.fk_relations import foreign_keys_to
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc, column_type, table_fields
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.constraints.periods import PERIOD_WORK, Periods, stored_periods
-from txndb.sql.executor.constraints.referenced_partition import StoredKey, stored_key
+from txndb.sql.executor.constraints.referenced_partition import (
+    ReferencedPartitions,
+    StoredKey,
+    existence_keys_for,
+    locks_partitioned_table,
+)
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.table import IndexCodec, TableCodec, has_nulls, table_codec
@@ -44,6 +50,8 @@ from txndb.txn.api import Lock, ReadView, TransactionSnapshot, Txn, existence_ke
 REMEMBERED_ROWS_MIN = PREFETCHED_ROWS_MAX + 1
 """A check of this many rows remembers their parents, because the statement probably has further batches."""
 REMEMBERED_KEY_BYTES: Final = 128
+PLACE_WORK: Final = 4
+"""The cost of finding a key's partition, counted in rows of an ordinary operator."""
 RemovedKeys = dict[bytes, Row]
 """The referenced keys that a statement deleted or changed, each mapped to the parent row that had it."""
 
@@ -72,6 +80,11 @@ class Reference:
         ]
         self.is_alike = not any(self._convert)
         """Whether the child's values need no cast to be compared with the parent's."""
+        self._partitions = (
+            ReferencedPartitions(catalog, parent, self.parent_columns, desc.has_period)
+            if parent.strategy
+            else None
+        )
         pads = [p in self.child.pads or padded for p, padded in zip(self.columns, self.key.pads, strict=True)]
         self._encode = self.key.keys_encoder(
             self.columns if self.is_alike else range(len(self.columns)), pads
@@ -100,18 +113,29 @@ class Reference:
             cells[theirs] = value if convert is None else convert(value)
         return tuple(cells)
 
-    def place_of(self, key: bytes, parent_row: Row, catalog: Catalog) -> StoredKey:
+    def place_of(self, key: bytes, parent_row: Row) -> StoredKey:
         """Return the table, index and key under which a parent row with the key `key` is stored.
 
-        For a partitioned parent that is in a partition, although the existence key that checks lock belongs to the
-        partitioned table.
+        For a partitioned parent that is in a partition, if there is one for the row.
         """
-        table = self.parent.table
-        own = StoredKey(self.parent, self.key, key)
-        if not table.strategy:
-            return own
-        values = {table.column_at(position).name: parent_row[position] for position in self.parent_columns}
-        return stored_key(catalog, table, values, self.desc.has_period) or own
+        partition = None if self._partitions is None else self._partitions.find(parent_row)
+        if partition is None:
+            return StoredKey(self.parent, self.key, key)
+        table, index, reshape = partition
+        return StoredKey(table, index, self._key_in(index, reshape(parent_row)))
+
+    def _key_in(self, index: IndexCodec, row: Row) -> bytes:
+        return index.referenced_keys([row])[0]
+
+    async def existence_keys(self, parents: RemovedKeys, x: ExecContext) -> list[bytes]:
+        """Return the keys on which checks and removals of these parent rows conflict (rule K15)."""
+        if self._partitions is None:
+            return list(map(existence_key_of, parents))
+        places = {}
+        for key, row in parents.items():
+            places[key] = self.place_of(key, row).key
+            await x.yield_to_loop(PLACE_WORK)
+        return existence_keys_for(places, txn_of(x))
 
     def removed_keys(self, old: Rows, new: Rows) -> RemovedKeys:
         """Return the keys of parent rows that were deleted, or that lost their key in an update to `new`."""
@@ -157,11 +181,11 @@ class Reference:
             ]
         return list(filter(self.refers, new)) if has_nulls(new, columns) else new
 
-    def places_of(self, rows_by_key: dict[bytes, Row], catalog: Catalog) -> list[bytes]:
+    def places_of(self, rows_by_key: dict[bytes, Row]) -> list[bytes]:
         """Return the keys under which the parents of these child rows are stored (see `place_of`)."""
         if not self.parent.table.strategy:
             return list(rows_by_key)
-        return [self.place_of(key, self.parent_row_for(row), catalog).key for key, row in rows_by_key.items()]
+        return [self.place_of(key, self.parent_row_for(row)).key for key, row in rows_by_key.items()]
 
     def unprotected(self, keys: list[bytes], places: list[bytes], txn: Txn) -> dict[bytes, bytes]:
         """Return the parent keys that need a check, with their places.
@@ -225,8 +249,11 @@ class ScalarPart(Reference):
         self.parent_columns = self.parent_columns[:-1]
         self._convert.pop()
 
+    def _key_in(self, index: IndexCodec, row: Row) -> bytes:
+        return index.encoder(len(self.columns))([row[p] for p in index.referenced_columns[:-1]])
+
     def key_of_parent(self, parent_row: Row) -> bytes:
-        return self.key.encoder(len(self.columns))([parent_row[p] for p in self.parent_columns])
+        return self._key_in(self.key, parent_row)
 
     def keys_of(self, rows: Rows) -> list[bytes]:
         return [self.key_of_parent(self.parent_row_for(row)) for row in rows]
@@ -251,28 +278,34 @@ class _Coverage:
         for key, row in zip(scalar_part_of(catalog, reference).keys_of(rows), rows, strict=True):
             self.groups.setdefault(key, []).append(row)
 
-    async def read(self, view: ReadView, x: ExecContext) -> tuple[Rows, set[bytes]]:
-        """Return the children that are not covered, and the keys of the parents that overlap any child."""
+    async def read(self, view: ReadView, x: ExecContext) -> tuple[Rows, RemovedKeys]:
+        """Return the children that are not covered, and the parents that overlap any child."""
         reference = self._reference
         *scalars, at = reference.parent_columns
         uncovered: Rows = []
-        parent_keys: set[bytes] = set()
+        overlapping: RemovedKeys = {}
         for key, children in self.groups.items():
             parent = reference.parent_row_for(children[0])
-            index = reference.place_of(key, parent, self._catalog).unique_index
+            index = reference.place_of(key, parent).unique_index
             needed = Periods([row[reference.columns[-1]] for row in children])
             merged: list[str] = []
             async for page in stored_periods(index, [parent[p] for p in scalars], view, x):
                 periods = list(filter(needed.overlaps, page))
                 merged.append(multiranges.make(periods))
                 parents = [(*parent[:at], period, *parent[at + 1 :]) for period in periods]
-                parent_keys.update(reference.key.referenced_keys(parents))
+                overlapping.update(zip(reference.key.referenced_keys(parents), parents, strict=True))
             covered = Periods(merged)
             for row in children:
                 if not covered.contains(row[reference.columns[-1]]):
                     uncovered.append(row)
                 await x.yield_to_loop(PERIOD_WORK)
-        return uncovered, parent_keys
+        return uncovered, overlapping
+
+    async def existence_keys(self, x: ExecContext) -> list[bytes]:
+        """Return the existence keys of the groups, which have no period."""
+        scalar = scalar_part_of(self._catalog, self._reference)
+        parents = {key: self._reference.parent_row_for(rows[0]) for key, rows in self.groups.items()}
+        return await scalar.existence_keys(parents, x)
 
 
 async def uncovered_rows(
@@ -293,20 +326,21 @@ async def uncovered_rows(
     if view is not None:
         return (await coverage.read(view, x))[0]
     txn = txn_of(x)
-    _, parent_keys = await coverage.read(txn.unlocked_view(at_once=True), x)
+    _, parents = await coverage.read(txn.unlocked_view(at_once=True), x)
     locked: set[bytes] = set()
     while True:
-        await _lock_periods(sorted(parent_keys - locked), txn)
-        await txn.get(list(map(existence_key_of, coverage.groups)), Lock.SHARED)
-        locked |= parent_keys
+        unlocked = {key: parents[key] for key in sorted(parents.keys() - locked)}
+        await _lock_periods(await reference.existence_keys(unlocked, x), txn)
+        await txn.get(await coverage.existence_keys(x), Lock.SHARED)
+        locked.update(parents)
         view = txn.unlocked_view(at_once=True) if txn.may_use_guards and not locks_keys else txn
-        uncovered, parent_keys = await coverage.read(view, x)
-        if parent_keys <= locked:
+        uncovered, parents = await coverage.read(view, x)
+        if parents.keys() <= locked:
             return uncovered
 
 
-async def _lock_periods(parent_keys: list[bytes], txn: Txn) -> None:
-    await txn.get(list(map(existence_key_of, parent_keys)), Lock.SHARED)
+async def _lock_periods(existence_keys: list[bytes], txn: Txn) -> None:
+    await txn.get(existence_keys, Lock.SHARED)
 
 
 async def _check_periods(
@@ -360,19 +394,11 @@ def reference_of(catalog: Catalog, child: TableDesc, desc: ForeignKeyDesc) -> Re
 
 def references_to(catalog: Catalog, table: TableDesc) -> list[Reference]:
     """Return the enforced foreign keys to a table, in the order in which their checks and actions run."""
-    keys = catalog.cached(("foreign keys to", table.id), partial(_foreign_keys_to, table.id))
-    return [reference_of(catalog, child, desc) for child, desc in keys if desc.enforced]
-
-
-def _foreign_keys_to(table_id: int, catalog: Catalog) -> list[tuple[TableDesc, ForeignKeyDesc]]:
-    """Return the foreign keys to a table with their tables, by id, without the copies that partitions have."""
-    keys = [
-        (child, desc)
-        for child in catalog.referencing(table_id)
-        for desc in child.foreign_keys
-        if desc.table_id == table_id and not desc.parent_id
+    return [
+        reference_of(catalog, child, desc)
+        for child, desc in foreign_keys_to(catalog, table.id)
+        if desc.enforced
     ]
-    return sorted(keys, key=lambda pair: pair[1].id)
 
 
 def parents_to_prefetch(table: TableDesc, rows: Rows, x: ExecContext) -> list[bytes]:
@@ -402,10 +428,15 @@ def _leased_parents(reference: Reference, x: ExecContext) -> ReadView | None:
 
 async def _doubtful_parents(places: dict[bytes, bytes], txn: Txn) -> dict[bytes, bytes]:
     """Try to lock and find the parents in one round, and return those that this has not shown to exist."""
-    deleted = txn.buffered(list(places))
-    keys = [key for key, place in places.items() if key == place and key not in deleted]
+    deleted = txn.buffered(list(places.values()))
+    needs_two_locks = locks_partitioned_table(txn)
+    keys = [
+        place
+        for key, place in places.items()
+        if (key == place or not needs_two_locks) and place not in deleted
+    ]
     present = await txn.lock_parents(keys) if keys else ()
-    return {key: place for key, place in places.items() if key not in present}
+    return {key: place for key, place in places.items() if place not in present}
 
 
 async def _read_parents(places: dict[bytes, bytes], txn: Txn) -> dict[bytes, bytes | None]:
@@ -414,7 +445,7 @@ async def _read_parents(places: dict[bytes, bytes], txn: Txn) -> dict[bytes, byt
     `places` maps each referenced key to the key under which it is stored. The parents can then be updated, but not
     removed, until the transaction ends.
     """
-    await txn.get(list(map(existence_key_of, places)), Lock.SHARED)
+    await txn.get(existence_keys_for(places, txn), Lock.SHARED)
     now = txn.unlocked_view()
     parents = dict(zip(places, await now.get(list(places.values())), strict=True))
     if now.timestamp is not None:
@@ -452,7 +483,7 @@ async def _read_parents_of_snapshot(
     places = {key: place for key, place in places.items() if place not in own_writes}
     parents = await _read_parents(places, txn)
     # Whoever removes a referenced key also deletes its existence key.
-    await snapshot.require_unchanged(list(map(existence_key_of, places)), Lock.SHARED)
+    await snapshot.require_unchanged(existence_keys_for(places, txn), Lock.SHARED)
     return parents
 
 
@@ -493,7 +524,7 @@ async def check_children(
             continue
         rows_by_key = dict(zip(reference.keys_of(rows), rows, strict=True))
         children.append(rows_by_key)
-        own_places = reference.places_of(rows_by_key, catalog or x.catalog)
+        own_places = reference.places_of(rows_by_key)
         if snapshot is not None and own_places:
             values = await snapshot.view().get(own_places)
             invisible_keys.update(
@@ -542,7 +573,7 @@ async def _lock_rows_of_entries(
     existence_keys = []
     for reference, rows_by_key in zip(references, children, strict=True):
         for key, row in rows_by_key.items():
-            table, index, _ = reference.place_of(key, reference.parent_row_for(row), x.catalog)
+            table, index, _ = reference.place_of(key, reference.parent_row_for(row))
             if not index.primary and (entry := parents[key]) is not None:
                 existence_keys.append(existence_key_of(table.row_key(index, entry)))
     await txn_of(x).get(existence_keys, Lock.SHARED)

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from txndb.sql.executor.constraints import pending_checks
 from txndb.sql.executor.constraints.child_cache import ChildCache, UpcomingKeys
-from txndb.sql.executor.constraints.foreign_keys import RemovedKeys, check_children
+from txndb.sql.executor.constraints.foreign_keys import Reference, RemovedKeys, check_children
 from txndb.sql.executor.constraints.pending_checks import passes
 from txndb.sql.executor.constraints.referential_actions import ReferentialAction, lock_removed_keys
 from txndb.sql.executor.constraints.table_steps import IncomingKey, KeySource, TableSteps
@@ -81,6 +81,7 @@ async def locked_keys(
     An action that is enabled for only some of the changes gets the keys of all.
     """
     by_source: dict[KeySource, RemovedKeys] = {}
+    references: dict[KeySource, Reference] = {}
     by_action: dict[ReferentialAction, IncomingKey] = {}
     for changes in entries:
         if not changes.old:
@@ -88,10 +89,11 @@ async def locked_keys(
         keys = steps.incoming_keys(changes)
         for source, key in {key.source: key for key in keys}.items():
             by_source.setdefault(source, {}).update(key.removed_keys(changes))
+            references[source] = key.action.reference
         by_action.update((key.action, key) for key in keys if key.is_enabled)
         await x.yield_to_loop(len(keys) + len(changes.old))
-    for removed in by_source.values():
-        await lock_removed_keys(removed, x)
+    for source, removed in by_source.items():
+        await lock_removed_keys(references[source], removed, x)
     return {key: removed for key in by_action.values() if (removed := by_source[key.source])}
 
 

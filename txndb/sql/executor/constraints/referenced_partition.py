@@ -1,4 +1,4 @@
-"""Finds the partition that stores the row that a foreign key refers to.
+"""Finds the partition that stores the row that a foreign key refers to, and the existence keys that protect the row.
 
 A unique key of a partitioned table includes the partition key columns of every level, so the key's values alone
 identify the partition.
@@ -6,15 +6,17 @@ identify the partition.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from txndb.primitives.datum import Datum
+from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import TableDesc
-from txndb.sql.catalog.inheritance import table_of, visible_columns
-from txndb.sql.catalog.partition_bounds import bounds_of
+from txndb.sql.catalog.inheritance import positions_in, reshaper, table_of, visible_columns
+from txndb.sql.catalog.partition_bounds import PartitionBounds, bounds_of
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.table import IndexCodec, TableCodec, table_codec
+from txndb.txn.api import Txn, existence_key_of
 
 
 class StoredKey(NamedTuple):
@@ -25,21 +27,56 @@ class StoredKey(NamedTuple):
     key: bytes
 
 
-def stored_key(
-    catalog: Catalog, table: TableDesc, values: Mapping[str, Datum], has_period: bool
-) -> StoredKey | None:
-    """Return the key in a partition's unique index for these values by column name, or None if there is no
-    partition."""
-    while table.strategy:
-        found = bounds_of(catalog, table).find([values[part.column] for part in table.partition_key])
-        if not found:
-            return None
-        table = table_of(catalog, found)
-    columns = visible_columns(table)
-    row = {columns[name].position: value for name, value in values.items()}
-    index = table.referenced_index(row, has_period)
-    assert index is not None
-    codec = table_codec(catalog, table)
-    index_codec = codec.index_codec(index.id)
-    (key,) = index_codec.referenced_keys([[row.get(position) for position in range(codec.width)]])
-    return StoredKey(codec, index_codec, key)
+class Partition(NamedTuple):
+    """A partition with its part of a referenced index. `reshape` converts rows of the referenced table to its own."""
+
+    table: TableCodec
+    unique_index: IndexCodec
+    reshape: Callable[[Row], Row]
+
+
+class ReferencedPartitions:
+    """The partitions of a referenced table, in one version of the catalog. Each is compiled at first use."""
+
+    def __init__(self, catalog: Catalog, root: TableDesc, positions: Sequence[int], has_period: bool) -> None:
+        self._catalog = catalog.tracking(None)  # Planning has looked up all partitions.
+        self._root = root
+        self._positions = positions
+        self._has_period = has_period
+        self._levels: dict[int, tuple[PartitionBounds, list[int]]] = {}
+        """The bounds of each partitioned table, and the positions of its key's columns in the root."""
+        self._partitions: dict[int, Partition] = {}
+
+    def find(self, row: Row) -> Partition | None:
+        """Return the partition for a row of the referenced table, or None if there is none."""
+        catalog = self._catalog
+        table = self._root
+        while table.strategy:
+            if table.id not in self._levels:
+                columns = visible_columns(self._root)
+                positions = [columns[part.column].position for part in table.partition_key]
+                self._levels[table.id] = bounds_of(catalog, table), positions
+            bounds, positions = self._levels[table.id]
+            if not (found := bounds.find([row[position] for position in positions])):
+                return None
+            table = table_of(catalog, found)
+        if table.id not in self._partitions:
+            index = table.referenced_index(positions_in(table, self._root, self._positions), self._has_period)
+            assert index is not None
+            codec = table_codec(catalog, table)
+            reshape = reshaper(self._root, table)
+            self._partitions[table.id] = Partition(codec, codec.index_codec(index.id), reshape)
+        return self._partitions[table.id]
+
+
+def locks_partitioned_table(txn: Txn) -> bool:
+    """Whether a transaction must also lock a referenced key as if the partitioned table stored it (rule K15)."""
+    return txn.first_cluster_version < Since.PARTITION_LOCKS
+
+
+def existence_keys_for(places: dict[bytes, bytes], txn: Txn) -> list[bytes]:
+    """Return the existence keys that protect referenced keys. `places` maps those to the keys that are stored."""
+    keys = list(places.values())
+    if locks_partitioned_table(txn):
+        keys += [key for key, place in places.items() if key != place]
+    return list(map(existence_key_of, keys))

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator
 from typing import Final
 
 import msgspec
@@ -52,7 +52,7 @@ from txndb.sql.executor.writes.writer import in_turns, is_referenced, txn_of
 from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast
 from txndb.sql.plan.physical import DeletePlan, UpdatePlan
-from txndb.txn.api import Lock, existence_key_of
+from txndb.txn.api import Lock
 
 NO_ACTION: Final = "a"
 RESTRICT: Final = "r"
@@ -61,10 +61,10 @@ SET_NULL: Final = "n"
 SET_DEFAULT: Final = "d"
 
 
-async def lock_removed_keys(keys: Iterable[bytes], x: ExecContext) -> None:
+async def lock_removed_keys(reference: Reference, removed: RemovedKeys, x: ExecContext) -> None:
     """Lock the existence keys of referenced keys that the statement has deleted or changed."""
     txn = txn_of(x)
-    existence_keys = list(map(existence_key_of, keys))
+    existence_keys = await reference.existence_keys(removed, x)
     await txn.lock(existence_keys)
     # A transaction that later locks a deleted existence key reads at or after this commit, even if clocks are wrong
     # (rule T5).
@@ -175,9 +175,10 @@ class ReferentialAction:
         lost = {prefix: Periods([row[period] for row in rows.values()]) for prefix, rows in groups.items()}
         one_of_each = {prefix: next(iter(rows.values())) for prefix, rows in groups.items()}
         if txn.may_use_guards and x.work.block.cluster_version >= Since.PERIOD_LOCKS:
-            batches = self.search.find_chosen(one_of_each, removed, orphans, x)
+            guards = await reference.existence_keys(removed, x)
+            batches = self.search.find_chosen(one_of_each, guards, orphans, x)
         else:
-            await lock_removed_keys(groups, x)
+            await lock_removed_keys(scalar, one_of_each, x)
             batches = self.search.find(one_of_each, x, Lock.SHARED)
         needed: set[bytes] = set()
         async for table, found in batches:
@@ -193,7 +194,7 @@ class ReferentialAction:
         missing: RemovedKeys = {}
         async for piece in in_turns(len(keys)):
             some = keys[piece.start : piece.stop]
-            places = [self.reference.place_of(key, removed[key], x.catalog).key for key in some]
+            places = [self.reference.place_of(key, removed[key]).key for key in some]
             values = await txn_of(x).get(places, Lock.SHARED)
             missing.update((key, removed[key]) for key, value in zip(some, values, strict=True) if not value)
         return missing

@@ -21,10 +21,12 @@ from contextlib import contextmanager
 from typing import Protocol
 
 from txndb.errors import InternalError, LockTimeoutError
+from txndb.sql.binder.modify.fk_relations import foreign_keys_to
 from txndb.sql.catalog.descriptors import TableDesc
-from txndb.sql.catalog.inheritance import parents_of, reshaper
+from txndb.sql.catalog.inheritance import parents_of, positions_in, reshaper
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Row
+from txndb.sql.executor.constraints.referenced_partition import locks_partitioned_table
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.read_committed import read_committed_view
@@ -33,8 +35,8 @@ from txndb.sql.plan.physical import IndexScan
 from txndb.txn.api import KeyValue, Lock, ReadView, ScanOptions, Span, SpanBatch, Txn, existence_key_of
 from txndb.txn.reads.multispan import one_by_one
 
-ExistenceKeysOf = Callable[[Sequence[bytes | None]], list[bytes]]
-"""A function that returns the existence keys of stored rows."""
+ExistenceKeysOf = Callable[[Sequence[bytes | None], Txn], list[bytes]]
+"""A function that returns the existence keys that a transaction locks for stored rows."""
 
 
 def row_is_locked(table: TableDesc) -> LockTimeoutError:
@@ -46,37 +48,39 @@ def referenced_existence_keys(catalog: Catalog, table: TableDesc) -> ExistenceKe
     """Return a function that gives the existence keys that foreign key checks lock for a row of this table, apart
     from the one for its primary key. Return None if there are no such keys.
     """
-    keys: list[tuple[IndexCodec, Callable[[Row], Row]]] = []
+    codec = table_codec(catalog, table)
+    own: dict[int, IndexCodec] = {}
+    of_ancestors: dict[int, tuple[IndexCodec, Callable[[Row], Row]]] = {}
     above = table
     while True:
-        codec = table_codec(catalog, above)
-        indexes = {
-            index.id: None
-            for child in catalog.referencing(above.id)
-            for key in child.foreign_keys
-            if key.table_id == above.id
-            and not key.has_period
-            and (index := above.referenced_index(key.referenced)) is not None
-        }
-        if above is table:
-            keys += [(codec.index_codec(one), tuple) for one in indexes if one != table.primary.id]
-        else:
-            keys += [(codec.index_codec(one), reshaper(table, above)) for one in indexes]
+        for _, key in foreign_keys_to(catalog, above.id) if catalog.is_referenced(above.id) else ():
+            if key.has_period or (index := above.referenced_index(key.referenced)) is None:
+                continue
+            if above is not table:
+                of_ancestors[index.id] = (
+                    table_codec(catalog, above).index_codec(index.id),
+                    reshaper(table, above),
+                )
+                index = table.referenced_index(positions_in(table, above, key.referenced))
+            if index is not None and index.id != table.primary.id:
+                own[index.id] = codec.index_codec(index.id)
         if not above.ancestor_is_referenced:
             break
         (above,) = parents_of(catalog, above)
-    decode = table_codec(catalog, table).decode
 
-    def existence_keys(values: Sequence[bytes | None]) -> list[bytes]:
-        rows = [decode(value) for value in values if value is not None]
+    def existence_keys(values: Sequence[bytes | None], txn: Txn) -> list[bytes]:
+        indexes: list[tuple[IndexCodec, Callable[[Row], Row]]] = [(index, tuple) for index in own.values()]
+        if locks_partitioned_table(txn):
+            indexes += of_ancestors.values()
+        rows = [codec.decode(value) for value in values if value is not None] if indexes else []
         return [
             existence_key_of(index.referenced_keys([row])[0])
-            for index, reshape in keys
+            for index, reshape in indexes
             for row in map(reshape, rows)
             if None not in [row[position] for position in index.referenced_columns]
         ]
 
-    return existence_keys if keys else None
+    return existence_keys if own or of_ancestors else None
 
 
 class ViewChoice(Protocol):
@@ -156,10 +160,10 @@ class _LockingView:
             return
         read_committed = read_committed_view(self._below)
         if read_committed is None:
-            await self._txn.lock(existence_keys([value for _, value in rows]))
+            await self._txn.lock(existence_keys([value for _, value in rows], self._txn))
         else:
             for key, value in rows:
-                read_committed.want_existence_keys(key, existence_keys([value]))
+                read_committed.want_existence_keys(key, existence_keys([value], self._txn))
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> list[bytes | None]:
         with self._wait_policy():

@@ -1,0 +1,108 @@
+"""Foreign keys to a partitioned table lock in the partition, and agree with older nodes (rule K15)."""
+
+from itertools import product
+
+import pytest
+
+from tests.support.cluster.clients import OK, POSTGRES_18, WAITS, Client
+from tests.support.cluster.lease_world import dispose_worlds, leased
+from txndb.encoding.keys import table_prefix
+from txndb.releases.versions import Since
+from txndb.sql.executor.constraints import foreign_keys, referenced_partition
+from txndb.sql.executor.operators import locking_scan
+from txndb.txn.api import existence_key_of
+
+BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED"
+KEYS = {
+    "primary key": ("PRIMARY KEY (region, id)", "id"),
+    "unique key": ("UNIQUE (region, id)", "id"),
+    "temporal key": ("UNIQUE (region, id, days WITHOUT OVERLAPS)", "id, PERIOD days"),
+}
+INSERT = "INSERT INTO carts VALUES (1, 1, '[2,3)')"
+REMOVALS = ("DELETE FROM people WHERE id = 1", "UPDATE people SET region = 2 WHERE id = 1")
+
+
+@pytest.fixture(autouse=True)
+def _dispose():
+    yield
+    dispose_worlds()
+
+
+def world_with(key):
+    constraint, columns = KEYS[key]
+    world = leased()
+    world.at(
+        1,
+        f"CREATE TABLE people (region int, id int, days int4range, {constraint}) PARTITION BY LIST (region)",
+        "CREATE TABLE people_1 (days int4range, id int, region int, " + constraint + ")",
+        "ALTER TABLE people ATTACH PARTITION people_1 FOR VALUES IN (1)",
+        "CREATE TABLE people_2 PARTITION OF people FOR VALUES IN (2)",
+        "CREATE TABLE carts (region int, id int, days int4range, "
+        f"FOREIGN KEY (region, {columns}) REFERENCES people (region, {columns}))",
+        "INSERT INTO people VALUES (1, 1, '[1,5)')",
+        POSTGRES_18,
+    )
+    return world
+
+
+def use_protocols(monkeypatch, protocols):
+    """Make each node lock as an "old" release does, as a new one does "during" an upgrade, or as it does "after"."""
+    existence_keys_for = referenced_partition.existence_keys_for
+
+    def locks_partitioned_table(txn):
+        return protocols[txn.attempt.meta.gateway] != "after"
+
+    def keys_for(places, txn):
+        if protocols[txn.attempt.meta.gateway] == "old":
+            return list(map(existence_key_of, places))
+        return existence_keys_for(places, txn)
+
+    for module in (referenced_partition, foreign_keys, locking_scan):
+        monkeypatch.setattr(module, "locks_partitioned_table", locks_partitioned_table)
+    monkeypatch.setattr(foreign_keys, "existence_keys_for", keys_for)
+
+
+@pytest.mark.parametrize("key", KEYS)
+def test_check_and_removal_wait_for_each_other_at_every_stage_of_an_upgrade(monkeypatch, key):
+    world = world_with(key)
+    protocols = {}
+    use_protocols(monkeypatch, protocols)
+    child, parent = Client(world, 1), Client(world, 2)
+    stages = [
+        ("old", "during"),
+        ("during", "old"),
+        ("during", "after"),
+        ("after", "during"),
+        ("after", "after"),
+    ]
+    removals = REMOVALS if key == "temporal key" else (*REMOVALS, "SELECT FROM people FOR UPDATE")
+    for (protocols[1], protocols[2]), removal in product(stages, removals):
+        for (first, held), (second, wanted) in (
+            ((child, INSERT), (parent, removal)),
+            ((parent, removal), (child, INSERT)),
+        ):
+            first.do(BEGIN, held)
+            assert second.send(BEGIN, wanted, within_s=0.1) == WAITS, (protocols, held)
+            first.do("ROLLBACK")
+            assert second.outcome() == OK
+            second.do("ROLLBACK")
+
+
+@pytest.mark.parametrize("key", KEYS)
+def test_partitioned_table_is_locked_only_by_transactions_that_began_before_version_22(monkeypatch, key):
+    world = world_with(key)
+    [(people_id,)] = world.at(1, "SELECT 'people'::regclass::int")
+    client = Client(world, 2)
+
+    def locks_of_people(*statements):
+        client.do(*statements)
+        attempts = world.node(2).transactions.values()
+        spans = [lock[0] for attempt in attempts for lock in attempt.footprint.all_locks()]
+        client.do("ROLLBACK")
+        return [start for start in spans if start.startswith(table_prefix(people_id))]
+
+    for statement in (INSERT, *REMOVALS):
+        assert not locks_of_people(BEGIN, statement)
+        with monkeypatch.context() as patch:
+            patch.setattr(Since, "PARTITION_LOCKS", Since.PARTITION_LOCKS + 1)
+            assert locks_of_people(BEGIN, statement)
