@@ -16,7 +16,6 @@ from msgspec.structs import replace
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of, storage_tables_of, table_of
-from txndb.sql.catalog.readset import LookupKey, writers_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.statistics import StatisticsSource, TableStatistics
 
@@ -109,11 +108,6 @@ class Hierarchy:
             for parent in self.partitioned
             for position, child_id in enumerate(parent.child_ids)
         }
-
-    @cached_property
-    def writers_keys(self) -> frozenset[LookupKey]:
-        """The look-up keys of a statement that locks rows of all the tables (rule Y5)."""
-        return frozenset(map(writers_of, self.tables))
 
     def sizes(self, source: StatisticsSource) -> Sizes:
         """Return the tables' sizes. The result is the same object until the statistics of one of them change."""

@@ -13,6 +13,7 @@ reads too.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -24,6 +25,7 @@ from txndb.sql.binder.query.policies import lockable
 from txndb.sql.binder.scalar.expressions import BindsQueries
 from txndb.sql.binder.scope import Scope
 from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.hierarchy import hierarchy
 from txndb.sql.catalog.readset import writers_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.parse import ast
@@ -179,9 +181,13 @@ def _note_as_writer(catalog: Catalog, scan: Scan) -> None:
     """Locking a row counts as writing to its table (rule Y5)."""
     table = catalog.descriptors.get(scan.table.id)
     if scan.child_scans is not None:
-        catalog.note(scan.child_scans.hierarchy.writers_keys)
+        catalog.cached(("locked hierarchy", scan.table.id), partial(_note_as_writer_of_all, scan.table))
     elif isinstance(table, TableDesc):
         catalog.note((writers_of(table.id),))
+
+
+def _note_as_writer_of_all(table: TableDesc, catalog: Catalog) -> None:
+    catalog.note(map(writers_of, hierarchy(catalog.tracking(None), table).tables))
 
 
 def _with_locks(queries: BindsQueries, plan: Logical, wanted: Wanted) -> Logical:

@@ -61,19 +61,19 @@ def compile_by_key(
     # The executor reports an error, if the statement gets that far.
     with suppress(UnsupportedPlanError), ignoring_expected_errors():
         rows = RowsCompiler(table_codec(catalog, leaf.table) if isinstance(leaf, ph.IndexScan) else None)
-        may_be_batched = not _uses_reference_table(plan, uses, catalog)
         if isinstance(operator, Operator):
-            return _query(plan, operator, rows, may_be_batched=may_be_batched)
-        assert not isinstance(root, ph.Physical)
-        if not _writes_by_key(plan, root, operator, catalog):
-            return None
-        return _dml(root, operator, rows, catalog, uses, may_be_batched=may_be_batched)
+            keyed = _query(plan, operator, rows)
+        else:
+            assert not isinstance(root, ph.Physical)
+            is_by_key = _writes_by_key(plan, root, operator, catalog)
+            keyed = _dml(root, operator, rows, catalog, uses) if is_by_key else None
+        if keyed is not None and keyed.may_be_batched and _uses_reference_table(plan, uses, catalog):
+            return msgspec.structs.replace(keyed, may_be_batched=False)
+        return keyed
     return None
 
 
-def _query(
-    plan: ph.Plan, operator: Operator, rows: RowsCompiler, *, may_be_batched: bool
-) -> KeyedPlan | None:
+def _query(plan: ph.Plan, operator: Operator, rows: RowsCompiler) -> KeyedPlan | None:
     rows_of = rows.compile(operator)
     if plan.has_effects or rows.scan_target is None:
         return None
@@ -82,7 +82,7 @@ def _query(
         selected = yield from rows_of(access)
         return Outcome(len(selected), selected)
 
-    return KeyedPlan(select, rows.scan_target, may_be_batched and not (plan.locks or rows.reads_span))
+    return KeyedPlan(select, rows.scan_target, not (plan.locks or rows.reads_span))
 
 
 def _dml(
@@ -91,8 +91,6 @@ def _dml(
     rows: RowsCompiler,
     catalog: Catalog,
     uses: frozenset[LookupKey],
-    *,
-    may_be_batched: bool,
 ) -> KeyedPlan:
     first_keys = _key_of_row(modify.input) if isinstance(modify.input, LockedPoint) else None
     if isinstance(root, ph.InsertPlan):
@@ -106,7 +104,9 @@ def _dml(
         run = KeyedWrites(catalog, uses, modify, rows, set()).delete
     if rows.reads_span:
         raise UnsupportedPlanError
-    return KeyedPlan(run, rows.scan_target, may_be_batched, modify.target.writer, first_keys)
+    return KeyedPlan(
+        run, rows.scan_target, may_be_batched=True, writer=modify.target.writer, first_keys=first_keys
+    )
 
 
 def _key_of_row(point: LockedPoint) -> Callable[[KeyAccess], list[bytes]]:

@@ -34,7 +34,7 @@ from txndb.sql.session.planning.conflicts import describe_conflict
 from txndb.sql.session.planning.source import Source
 from txndb.sql.types.core import names_objects, type_by_oid
 
-CHARACTER_BYTES: Final = 100
+CHARACTER_BYTES: Final = 60
 """What a plan keeps of binding its statement takes about this much for each character."""
 KEY_BYTES: Final = 50
 """The size of a look-up key or a table id in a plan's sets."""
