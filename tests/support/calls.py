@@ -14,15 +14,16 @@ INLINED = ("<listcomp>", "<setcomp>", "<dictcomp>")
 
 
 @contextmanager
-def counted_calls():
-    """Count how often a function of a node starts or resumes. The result has the `count`."""
+def counted_calls(package=""):
+    """Count how often a function of a node starts or resumes, perhaps only in one package. The result has the `count`."""
+    prefix = str(PACKAGE / package)
     calls = SimpleNamespace(count=0)
 
     def on_event(frame, event, _):
         if event == "call" and frame.f_code.co_name not in INLINED:
             path = frame.f_code.co_filename
             calls.count += path == "<generated>" or (
-                path.startswith(str(PACKAGE)) and not path.startswith(NOT_OF_NODES)
+                path.startswith(prefix) and not path.startswith(NOT_OF_NODES)
             )
 
     previous = sys.getprofile()

@@ -56,7 +56,7 @@ def test_first_execution_makes_as_many_calls_with_ten_times_the_partitions():
         for name in "abcd":
             session.services.plans.clear()
             for text in STATEMENTS:
-                with counted_calls() as calls:
+                with counted_calls("sql") as calls:
                     await rows(session, text.format(name=prefix + name))
                 counts[text].append(calls.count)
         return {text: min(some) for text, some in counts.items()}
