@@ -15,7 +15,7 @@ INLINED = ("<listcomp>", "<setcomp>", "<dictcomp>")
 
 @contextmanager
 def counted_calls(package=""):
-    """Count how often a function of a node starts or resumes, perhaps only in one package. The result has the `count`."""
+    """Count how often a function of a node starts or resumes, perhaps only in one package."""
     prefix = str(PACKAGE / package)
     calls = SimpleNamespace(count=0)
 
