@@ -27,11 +27,13 @@ STATEMENTS = (
     "SELECT xmin, ctid FROM lines AS {name} WHERE day = 1",
     "SELECT kind FROM orders AS {name} WHERE id = 9 AND day = 1 FOR UPDATE",
     "SELECT count(*) FROM orders AS {name} WHERE day BETWEEN 1 AND 2 AND lower(kind) = 'a'",
-    "SELECT * FROM orders AS {name} ORDER BY day LIMIT 1",
-    "SELECT min(day) FROM orders AS {name}",
     "SELECT * FROM orders AS {name} JOIN lines USING (id, day) WHERE day = 1",
     "UPDATE orders AS {name} SET id = 8 WHERE id = 9 AND day = 1",
     "DELETE FROM orders AS {name} WHERE id = 8 AND day = 1",
+)
+ORDERED_QUERIES = (
+    "SELECT * FROM orders AS {name} ORDER BY day LIMIT 1",
+    "SELECT min(day) FROM orders AS {name}",
 )
 
 
@@ -40,22 +42,24 @@ async def run_script(session, text):
         await rows(session, statement)
 
 
-async def add_days(session, days, tables=("orders", "lines")):
+async def add_days(session, days, tables=("orders", "lines"), is_divided=False):
     for day in days:
         for table in tables:
-            await rows(
-                session,
-                f"CREATE TABLE {table}_{day} PARTITION OF {table} FOR VALUES FROM ({day}) TO ({day + 1})",
-            )
+            name = f"{table}_{day}"
+            text = f"CREATE TABLE {name} PARTITION OF {table} FOR VALUES FROM ({day}) TO ({day + 1})"
+            if is_divided:
+                text += f" PARTITION BY RANGE (id); CREATE TABLE {name}_all PARTITION OF {name} DEFAULT"
+            await run_script(session, text)
 
 
-def test_first_execution_makes_as_many_calls_with_ten_times_the_partitions():
+@pytest.mark.parametrize("is_divided", [False, True])
+def test_first_execution_makes_as_many_calls_with_ten_times_the_partitions(is_divided):
     async def calls_of_new_statements(session, prefix):
         """Return the least count of each statement, because background work is counted too."""
         counts = defaultdict(list)
         for name in "abcd":
             session.services.plans.clear()
-            for text in STATEMENTS:
+            for text in STATEMENTS + (() if is_divided else ORDERED_QUERIES):
                 with counted_calls("sql") as calls:
                     await rows(session, text.format(name=prefix + name))
                 counts[text].append(calls.count)
@@ -64,9 +68,9 @@ def test_first_execution_makes_as_many_calls_with_ten_times_the_partitions():
     async def run():
         session = await new_session()
         await run_script(session, SCHEMA)
-        await add_days(session, range(4))
+        await add_days(session, range(4), is_divided=is_divided)
         few = await calls_of_new_statements(session, "few")
-        await add_days(session, range(4, 40))
+        await add_days(session, range(4, 40), is_divided=is_divided)
         many = await calls_of_new_statements(session, "many")
         assert {text: count - few[text] for text, count in many.items() if count > few[text] + 36} == {}
 

@@ -9,27 +9,33 @@ from __future__ import annotations
 from collections.abc import Hashable
 from functools import cached_property, partial
 from operator import is_
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from msgspec.structs import replace
 
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of, storage_tables_of, table_of
+from txndb.sql.catalog.partition_bounds import PartitionBounds, bounds_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.statistics import StatisticsSource, TableStatistics
 
 
 class Shape:
-    """What statements are bound against in a table: its columns, indexes and checks, and the tables above it.
+    """What statements are bound against in a table: its columns, indexes and checks, and the partition keys above it.
 
-    Tables of one hierarchy that agree in all of these share one object.
+    The shape of a partitioned table is its own partition key. Tables of one hierarchy that agree share one object.
     """
 
     __slots__ = ("key",)
 
     def __init__(self, key: Hashable) -> None:
         self.key = key
+
+
+def _level_key(table: TableDesc, bounds: PartitionBounds) -> Hashable:
+    columns = tuple((column.position, column.name) for column in table.columns)
+    return table.strategy, table.partition_key, columns, bool(bounds.default)
 
 
 def _shape_key(table: TableDesc) -> Hashable:
@@ -48,6 +54,7 @@ def _shape_key(table: TableDesc) -> Hashable:
             disabled_key_ids=(),
             triggers=(),
             statistics=(),
+            parent_ids=(),
             child_ids=(),
             bound=None,
             owner_id=0,
@@ -60,7 +67,7 @@ def _shape_key(table: TableDesc) -> Hashable:
 
 
 def _anonymous(index: IndexDesc) -> IndexDesc:
-    return replace(index, id=0, name="", comment="", object_id=0, centroids=())
+    return replace(index, id=0, name="", comment="", object_id=0, parent_id=0, centroids=())
 
 
 class Sizes(NamedTuple):
@@ -79,34 +86,57 @@ class Hierarchy:
         """The shapes of tables that have not changed are taken from an `earlier` version."""
         self.root = table_of(catalog, table_id)
         self.tables = {table.id: table for table in hierarchy_of(catalog, self.root)}
-        self.partitioned = [table for table in self.tables.values() if table.strategy]
         self.stored = {table.id: table for table in storage_tables_of(catalog, self.root)}
         """The tables that store rows, in scan order."""
         self.stored_ids = tuple(self.stored)
+        self.bounds = {
+            table.id: bounds_of(catalog, table) for table in self.tables.values() if table.strategy
+        }
+        """The bounds of the partitions of each partitioned table, by its id."""
         self.shapes: dict[int, Shape] = {}
-        """The shape of each table that stores rows, by its id."""
+        """The shape of each table, by its id."""
         self.examples: dict[Shape, TableDesc] = {}
-        """The first table of each shape."""
-        shapes_by_key = {shape.key: shape for shape in earlier.examples} if earlier else {}
-        for table in self.stored.values():
-            if earlier is not None and earlier.stored.get(table.id) is table:
-                shape = earlier.shapes[table.id]
-            else:
-                yield_point(10)
-                key = _shape_key(table)
-                shape = shapes_by_key.setdefault(key, Shape(key))
-            self.shapes[table.id] = shape
-            self.examples.setdefault(shape, table)
+        """The first table of each shape that stores rows."""
+        self.level_examples: dict[Shape, TableDesc] = {}
+        """The first partitioned table of each shape."""
+        self._find_shapes(earlier)
         self._sizes: Sizes | None = None
         self._sizes_generation: tuple[StatisticsSource, int] | None = None
+
+    def _find_shapes(self, earlier: Hierarchy | None) -> None:
+        known = (
+            {shape.key: shape for shape in (*earlier.examples, *earlier.level_examples)} if earlier else {}
+        )
+
+        def shape_of(key: Hashable) -> Shape:
+            yield_point(10)
+            return known.setdefault(key, Shape(key))
+
+        paths: dict[int, tuple[Shape, ...]] = {}
+        for table_id, bounds in self.bounds.items():
+            table = self.tables[table_id]
+            shape = self.shapes[table_id] = shape_of(_level_key(table, bounds))
+            self.level_examples.setdefault(shape, table)
+            paths[table_id] = (shape,) if table is self.root else (shape, *paths[table.parent_ids[0]])
+        for table_id, table in self.stored.items():
+            path = paths[table.parent_ids[0]] if paths else ()
+            if earlier is not None and earlier.stored.get(table_id) is table:
+                shape = earlier.shapes[table_id]
+                own_key, earlier_path = cast(tuple[Hashable, object], shape.key)
+                if earlier_path != path:
+                    shape = shape_of((own_key, path))
+            else:
+                shape = shape_of((_shape_key(table), path))
+            self.shapes[table_id] = shape
+            self.examples.setdefault(shape, table)
 
     @cached_property
     def positions(self) -> dict[int, int]:
         """The position of each partition among the children of its parent, by its id."""
         return {
             child_id: position
-            for parent in self.partitioned
-            for position, child_id in enumerate(parent.child_ids)
+            for parent_id in self.bounds
+            for position, child_id in enumerate(self.tables[parent_id].child_ids)
         }
 
     def sizes(self, source: StatisticsSource) -> Sizes:

@@ -137,7 +137,7 @@ def plan_append(context: PlanContext, scan: Scan, wanted: Wanted) -> Physical:
     expected_keys = min((len(sample.ordering) for sample in samples), default=0)
     array_sizes = context.estimator.array_sizes
     planner = ChildPlanner(
-        replace(scan, child_scans=None, levels={}),
+        replace(scan, child_scans=None, levels=None),
         wanted,
         tuple(
             (part, array_sizes[part]) for term in scan.filters for part in walk(term) if part in array_sizes
@@ -215,7 +215,7 @@ def _order(scan: Scan, wanted: Wanted, samples: Sequence[Physical]) -> tuple[Ord
     order = tuple(takewhile(lambda key: key[0] in readable, wanted.order))
     if indexed_count := min(len(sample.ordering) for sample in samples):
         order = order[:indexed_count]
-    return partition_order(scan.levels.values(), scan.filters, order)
+    return partition_order(scan.levels, scan.filters, order)
 
 
 def _totals(samples: Sequence[Physical], sizes: list[float]) -> tuple[float, float]:
@@ -231,11 +231,13 @@ def _totals(samples: Sequence[Physical], sizes: list[float]) -> tuple[float, flo
 
 
 def _pruning(context: PlanContext, scan: Scan) -> Pruning | None:
-    if scan.has_moved_partitions:
-        return Pruning(scan.table.id, scan.levels, scan.filters)
-    if not scan.levels or context.penalty("partition_pruning"):
+    if scan.levels is None:
         return None
-    pruning = Pruning(scan.table.id, scan.levels, scan.filters)
+    if scan.has_moved_partitions:
+        return Pruning(scan.levels, scan.filters)
+    if context.penalty("partition_pruning") or not scan.levels.hierarchy.stored:
+        return None
+    pruning = Pruning(scan.levels, scan.filters)
     return pruning if pruning.prunes else None
 
 

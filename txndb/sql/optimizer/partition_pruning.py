@@ -7,10 +7,8 @@ understood here just prunes nothing.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
-
-from msgspec.structs import replace
 
 from txndb.errors import ConcurrentUpdateError
 from txndb.errors.retry_causes import RetryCause
@@ -32,32 +30,25 @@ from txndb.sql.plan.expr import (
     conjuncts,
     is_volatile,
 )
-from txndb.sql.plan.logical import PartitionLevel
+from txndb.sql.plan.logical import PartitionKey, PartitionLevels
 from txndb.sql.types.core import INTEGER_OIDS, TEXT_OIDS, SqlType, element_of
 from txndb.sql.types.ordering import elements
 
 _LOOKUP_STEPS: Final = 4
 
-Test = Callable[[Sequence[Datum]], set[int]]
-"""A function from the evaluated `Pruning.values` to the partitions of one table that may have matching rows."""
+Test = Callable[[PartitionBounds, Sequence[Datum]], set[int]]
+"""A function from one table's bounds and the evaluated `Pruning.values` to its partitions that may have matches."""
 
 
 class Pruning:
     """The pruning steps of one scan."""
 
-    def __init__(self, table_id: int, levels: Mapping[int, PartitionLevel], filters: Sequence[Expr]) -> None:
-        self._root = table_id
-        self._levels = levels
+    def __init__(self, levels: PartitionLevels, filters: Sequence[Expr]) -> None:
+        self._tables = levels.hierarchy
+        self._moved = levels.moved
         self.values: list[Expr] = []
         """The expressions that partition keys are compared with."""
-        self._tests = {
-            parent_id: self._conjunction_test(level, filters) for parent_id, level in levels.items()
-        }
-        self._former_tests = {
-            parent_id: self._conjunction_test(replace(level, partition_bounds=level.former_bounds), filters)
-            for parent_id, level in levels.items()
-            if level.former_bounds is not None
-        }
+        self._tests = {shape: self._conjunction_test(key, filters) for shape, key in levels.keys.items()}
 
     @property
     def prunes(self) -> bool:
@@ -65,109 +56,117 @@ class Pruning:
 
     def refuse_moved(self, values: Sequence[Datum], table_id: int = 0) -> None:
         """Raise 40001 if matching rows may be in a partition that has moved since the snapshot (rule S3)."""
-        table_id = table_id or self._root
-        if not self._former_tests or table_id not in self._levels:
+        tables = self._tables
+        table_id = table_id or tables.root.id
+        if not self._moved or table_id not in tables.bounds:
             return
-        level = self._levels[table_id]
-        test = self._tests[table_id]
-        needed = {*level.table.child_ids, *level.moved_ids} if test is None else test(values)
-        former_test = self._former_tests.get(table_id)
-        if level.moved_ids & (needed if former_test is None else needed | former_test(values)):
+        test = self._tests[tables.shapes[table_id]]
+        needed = self._children(table_id, values)
+        moved = self._moved.get(table_id)
+        if moved is not None and (
+            test is None or moved.table_ids & {*needed, *test(moved.former_bounds, values)}
+        ):
+            name = tables.tables[table_id].name
             raise ConcurrentUpdateError(
-                f'Table "{level.table.name}" gained or lost a partition after the transaction took its snapshot.'
+                f'Table "{name}" gained or lost a partition after the transaction took its snapshot.'
             ).with_cause(RetryCause.SCHEMA_CHANGE)
-        for child_id in filter(needed.__contains__, level.table.child_ids):
+        for child_id in needed:
             self.refuse_moved(values, child_id)
 
     def partitions(self, values: Sequence[Datum], table_id: int = 0) -> Sequence[int]:
         """Return the ids of the leaf partitions to read, in order."""
-        table_id = table_id or self._root
-        if table_id not in self._levels:
+        tables = self._tables
+        table_id = table_id or tables.root.id
+        if table_id not in tables.bounds:
             return (table_id,)
-        level = self._levels[table_id]
-        test = self._tests[table_id]
-        remaining: Sequence[int] = level.table.child_ids
-        if test is not None:
-            remaining = sorted(filter(None, test(values)), key=level.positions.__getitem__)
-        if len(self._levels) == 1:
+        remaining = self._children(table_id, values)
+        if len(tables.bounds) == 1:
             return remaining
         return [leaf for child in remaining for leaf in self.partitions(values, child)]
+
+    def _children(self, table_id: int, values: Sequence[Datum]) -> Sequence[int]:
+        """Return the ids of the partitions of one table that may have matching rows, in order."""
+        tables = self._tables
+        test = self._tests[tables.shapes[table_id]]
+        if test is None:
+            return tables.tables[table_id].child_ids
+        return sorted(filter(None, test(tables.bounds[table_id], values)), key=tables.positions.__getitem__)
 
     def _add_value(self, value: Expr) -> int:
         self.values.append(value)
         return len(self.values) - 1
 
-    def _conjunction_test(self, level: PartitionLevel, conditions: Sequence[Expr]) -> Test | None:
-        if not level.may_prune:
+    def _conjunction_test(self, key: PartitionKey, conditions: Sequence[Expr]) -> Test | None:
+        if not key.may_prune:
             return None
-        if len(level.key) > 1:
+        if len(key.exprs) > 1:
             equal = [
                 [operand for term in conditions for op, operand in _key_comparisons(part, term) if op == "="]
-                for part in level.key
+                for part in key.exprs
             ]
             if all(equal):
                 slots = [self._add_value(candidates[0]) for candidates in equal]
-                return lambda values: {level.partition_bounds.find([values[slot] for slot in slots])}
-            if level.table.strategy == "hash":
+                return lambda bounds, values: {bounds.find([values[slot] for slot in slots])}
+            if key.strategy == "hash":
                 return None
-        tests = [test for condition in conditions if (test := self._condition_test(level, condition))]
-        return (lambda values: set.intersection(*[test(values) for test in tests])) if tests else None
+        tests = [test for condition in conditions if (test := self._condition_test(key, condition))]
+        return _intersection_test(tests) if tests else None
 
-    def _condition_test(self, level: PartitionLevel, condition: Expr) -> Test | None:
-        key = level.key[0]
-        partition_bounds = level.partition_bounds
+    def _condition_test(self, key: PartitionKey, condition: Expr) -> Test | None:
+        first = key.exprs[0]
         match condition:
             case And():
-                return self._conjunction_test(level, condition.args)
+                return self._conjunction_test(key, condition.args)
             case Or():
-                return _disjunction_test([self._conjunction_test(level, (arg,)) for arg in condition.args])
-            case IsTest(test="NULL", negated=False) if condition.arg == key:
-                return lambda _: {partition_bounds.find((None,))}
+                return _disjunction_test([self._conjunction_test(key, (arg,)) for arg in condition.args])
+            case IsTest(test="NULL", negated=False) if condition.arg == first:
+                return lambda bounds, _: {bounds.find((None,))}
             case InList() if all(
-                _compares_key(key, condition.arg, item, item.type) for item in paced(condition.items)
+                _compares_key(first, condition.arg, item, item.type) for item in paced(condition.items)
             ):
                 return _disjunction_test(
-                    [self._comparison_test(partition_bounds, "=", item) for item in paced(condition.items)]
+                    [self._comparison_test("=", item) for item in paced(condition.items)]
                 )
             case Quantified(name="=", all=False, array=array) if _compares_key(
-                key, condition.left, array, element_of(array.type)
+                first, condition.left, array, element_of(array.type)
             ):
                 slot = self._add_value(array)
-                return lambda values: _holding_any(partition_bounds, values[slot])
-        for operator, value in _key_comparisons(key, condition):
-            if operator == "=" or partition_bounds.strategy != "hash":
-                return self._comparison_test(partition_bounds, operator, value)
+                return lambda bounds, values: _holding_any(bounds, values[slot])
+        for operator, value in _key_comparisons(first, condition):
+            if operator == "=" or key.strategy != "hash":
+                return self._comparison_test(operator, value)
         return None
 
-    def _comparison_test(self, partition_bounds: PartitionBounds, operator: str, value: Expr) -> Test:
+    def _comparison_test(self, operator: str, value: Expr) -> Test:
         slot = self._add_value(value)
-        return lambda values: partition_bounds.may_hold(operator, values[slot])
+        return lambda bounds, values: bounds.may_hold(operator, values[slot])
 
 
-def partition_order(
-    levels: Iterable[PartitionLevel], filters: Sequence[Expr], wanted: Order
-) -> tuple[Order, bool]:
+def partition_order(levels: PartitionLevels, filters: Sequence[Expr], wanted: Order) -> tuple[Order, bool]:
     """Return the prefix of an order that results from reading sorted partitions one after the other, and whether they
     must be read from last to first.
     """
     directions: set[bool] = set()
-    for level in levels:
-        length, descending = _order_of_level(level, conjuncts(*filters), wanted)
+    tables = levels.hierarchy
+    for shape, table in tables.level_examples.items():
+        length, descending = _order_of_level(
+            levels.keys[shape], tables.bounds[table.id], conjuncts(*filters), wanted
+        )
         wanted = wanted[:length]
         directions |= descending
     return (wanted, True in directions) if wanted and len(directions) <= 1 else ((), False)
 
 
 def _order_of_level(
-    level: PartitionLevel, conditions: Sequence[Expr], wanted: Order
+    key: PartitionKey, bounds: PartitionBounds, conditions: Sequence[Expr], wanted: Order
 ) -> tuple[int, set[bool]]:
     """Return how many keys of an order one table's partitions keep, and in which directions they must be read."""
-    if not level.may_prune:
+    if not key.may_prune:
         return 0, set()
     length = 0
     directions: set[bool] = set()
-    is_ranked = level.table.strategy == "range" and not level.partition_bounds.default
-    for part, type_ in zip(level.key, level.partition_bounds.types, strict=True):
+    is_ranked = key.strategy == "range" and not bounds.default
+    for part, type_ in zip(key.exprs, bounds.types, strict=True):
         if not isinstance(part, Col) or part.type.ordering != type_.ordering:
             return length, directions
         is_next = length < len(wanted) and wanted[length][0] == part.id
@@ -191,12 +190,14 @@ def _holding_any(partition_bounds: PartitionBounds, array: Datum) -> set[int]:
     return partition_ids
 
 
+def _intersection_test(tests: Sequence[Test]) -> Test:
+    return lambda bounds, values: set.intersection(*[test(bounds, values) for test in tests])
+
+
 def _disjunction_test(tests: Sequence[Test | None]) -> Test | None:
-    return (
-        (lambda values: {partition_id for test in paced(tests) if test for partition_id in test(values)})
-        if all(tests)
-        else None
-    )
+    if not all(tests):
+        return None
+    return lambda bounds, values: {found for test in paced(tests) if test for found in test(bounds, values)}
 
 
 def _key_comparisons(key: Expr, condition: Expr) -> Iterator[tuple[str, Expr]]:

@@ -98,22 +98,29 @@ class FromItem(NamedTuple):
     name: str
 
 
-class PartitionLevel(msgspec.Struct, frozen=True, eq=False):
-    """One partitioned table of a hierarchy: its partitions' bounds, and its partition key bound over a
-    scan's columns.
-    """
+class PartitionKey(msgspec.Struct, frozen=True, eq=False):
+    """The partition key of the partitioned tables of one shape, bound over a scan's columns."""
 
-    table: TableDesc
-    partition_bounds: PartitionBounds
-    key: tuple[Expr, ...]
-    positions: Mapping[int, int]
-    """The position of each partition in `table.child_ids`, by its id."""
-    may_prune: bool = True
+    exprs: tuple[Expr, ...]
+    strategy: str
+    may_prune: bool
     """False if the key depends on the session, so that another session's rows may be in any partition."""
-    moved_ids: frozenset[int] = frozenset()
-    """The partitions that have joined or left the table since the snapshot. A scan that needs one fails (rule S3)."""
-    former_bounds: PartitionBounds | None = None
-    """The bounds at the snapshot, if a partition has moved."""
+
+
+class MovedPartitions(msgspec.Struct, frozen=True, eq=False):
+    """The partitions that have joined or left a table since the snapshot. A scan that needs one fails (rule S3)."""
+
+    table_ids: frozenset[int]
+    former_bounds: PartitionBounds
+
+
+class PartitionLevels(msgspec.Struct, frozen=True, eq=False):
+    """The partitioned tables of a hierarchy, with their keys."""
+
+    hierarchy: Hierarchy
+    keys: dict[Shape, PartitionKey]
+    moved: dict[int, MovedPartitions]
+    """The changes since the snapshot, by the id of the partitioned table."""
 
 
 ROWS_MAX: Final = 2**63 - 1
@@ -140,12 +147,13 @@ class Scan(Logical, frozen=True, eq=False):
     """The hidden columns that store index expressions or partial-index predicates, each with its expression."""
     child_scans: ChildScans | None = None
     """For a scan that includes partitions or inheritance children, the scans of the tables that store rows."""
-    levels: dict[int, PartitionLevel] = {}
+    levels: PartitionLevels | None = None
+    """For a scan of a partitioned table with its partitions, what decides where rows are."""
 
     @property
     def has_moved_partitions(self) -> bool:
         """Whether each execution must check that it needs no partition that has moved since its snapshot."""
-        return any(level.moved_ids for level in self.levels.values())
+        return self.levels is not None and bool(self.levels.moved)
 
 
 class ChildScans(msgspec.Struct, frozen=True, eq=False):

@@ -27,7 +27,7 @@ from txndb.sql.plan.logical import (
     JoinKind,
     LockTarget,
     Logical,
-    PartitionLevel,
+    PartitionLevels,
     Scan,
     SortItem,
     StatementKind,
@@ -645,7 +645,7 @@ class InheritancePlan(msgspec.Struct, frozen=True, eq=False):
     """
 
     table: TableDesc
-    levels: dict[int, PartitionLevel]
+    levels: PartitionLevels
     condition: Expr
     children: ChildTargets
 

@@ -53,7 +53,9 @@ def bind_child_tables(st: BindContext, bound: BoundDml) -> InheritancePlan:
     exprs = over_columns(st, bound.table, bound.columns)
     levels = levels_of(exprs, tables)
     assigned = [position for position, _ in bound.assignments]
-    keyed = {col.name for level in levels.values() for part in level.key for col in columns_of(part).values()}
+    keyed = {
+        col.name for key in levels.keys.values() for part in key.exprs for col in columns_of(part).values()
+    }
     may_move = any(table.column_at(position).name in keyed for position in assigned)
     has_triggers = any(child.triggers for child in tables.examples.values())
     st.calls |= may_move or bound.conflict is not None or has_triggers
@@ -101,11 +103,21 @@ class _ChildTargets:
         plan, columns, ancestors = self._shapes[self._tables.shapes[table_id]]
         checks = [*_policy_checks(self._bound, table, columns), *plan.checks]
         if ancestors:
-            checks.append((PARTITION_CHECK, routes_to(table_id, ancestors)))
+            checks.append((PARTITION_CHECK, routes_to(table_id, list(self._own(table, ancestors)))))
         if conflict is not None:
             own = [index.id for index in table.all_indexes if self._is_part(table, index, conflict.arbiters)]
             conflict = ConflictClause(NO_INDEX if conflict.arbiters == NO_INDEX else tuple(own), False)
         return replace(plan, table=table, checks=tuple(checks), conflict=conflict)
+
+    def _own(self, table: TableDesc, ancestors: list[AncestorKey]) -> Iterator[AncestorKey]:
+        """Yield the keys of a table's ancestors, given those of another table of its shape."""
+        tables = self._tables
+        for ancestor in ancestors:
+            if table is tables.root:
+                yield ancestor
+            else:
+                table = tables.tables[table.parent_ids[0]]
+                yield AncestorKey(table.id, tables.bounds[table.id], ancestor.key)
 
     def _is_part(self, table: TableDesc, index: IndexDesc, wanted_ids: tuple[int, ...]) -> bool:
         """Whether the index is a partition, at any depth, of one of the wanted indexes of the statement's target."""

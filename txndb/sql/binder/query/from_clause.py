@@ -290,7 +290,7 @@ def named_scan(st: BindContext, table: TableDesc, alias: str, *, only: bool) -> 
     tables = hierarchy(st.catalog, table)
     if only:
         return Scan(scan.columns, scan.table, alias, child_scans=ChildScans(tables, (), {}, {}))
-    levels = levels_of(over_columns(st, scan.table, scan.columns), tables)
+    levels = levels_of(over_columns(st, scan.table, scan.columns), tables) if table.strategy else None
     return Scan(scan.columns, scan.table, alias, child_scans=_child_scans(st, tables, scan), levels=levels)
 
 

@@ -24,7 +24,7 @@ from txndb.sql.catalog.hierarchy import Hierarchy
 from txndb.sql.catalog.inheritance import ancestors_of, visible_columns
 from txndb.sql.catalog.partition_bounds import PartitionBounds, bounds_of
 from txndb.sql.plan.expr import And, Call, Col, Const, Expr
-from txndb.sql.plan.logical import PartitionLevel
+from txndb.sql.plan.logical import MovedPartitions, PartitionKey, PartitionLevels
 from txndb.sql.types.core import BOOL, OID, RECORD, TEXT
 
 TABLEOID: Final = "tableoid"
@@ -88,22 +88,23 @@ def partition_key(exprs: ExprBinder, table: TableDesc) -> tuple[Expr, ...]:
     )
 
 
-def levels_of(exprs: ExprBinder, tables: Hierarchy) -> dict[int, PartitionLevel]:
-    """Return the `PartitionLevel` of each partitioned table of a hierarchy, by table id."""
-    return {table.id: _level_of(exprs, table, tables) for table in tables.partitioned}
-
-
-def _level_of(exprs: ExprBinder, table: TableDesc, tables: Hierarchy) -> PartitionLevel:
-    catalog = exprs.st.catalog
-    count_before = exprs.st.session_value_count
-    key = partition_key(exprs, table)
-    may_prune = exprs.st.session_value_count == count_before
-    level = PartitionLevel(table, bounds_of(catalog, table), key, tables.positions, may_prune=may_prune)
-    newer = catalog.newer_facts_of(table.id)
-    if newer is None or not newer.moved_child_ids:
-        return level
-    former_bounds = PartitionBounds(table, newer.former_children)
-    return replace(level, moved_ids=newer.moved_child_ids, former_bounds=former_bounds)
+def levels_of(exprs: ExprBinder, tables: Hierarchy) -> PartitionLevels:
+    """Bind the partition keys of a hierarchy."""
+    keys = {}
+    for shape, table in tables.level_examples.items():
+        count_before = exprs.st.session_value_count
+        key = partition_key(exprs, table)
+        keys[shape] = PartitionKey(
+            key, table.strategy, may_prune=exprs.st.session_value_count == count_before
+        )
+    moved = {
+        table_id: MovedPartitions(
+            newer.moved_child_ids, PartitionBounds(tables.tables[table_id], newer.former_children)
+        )
+        for table_id, newer in exprs.st.catalog.newer_facts.items()
+        if newer.moved_child_ids and table_id in tables.bounds
+    }
+    return PartitionLevels(tables, keys, moved)
 
 
 class AncestorKey(NamedTuple):

@@ -13,6 +13,7 @@ from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import TableDesc, table_fields
 from txndb.sql.catalog.inheritance import positions_in, reshaper, visible_columns
+from txndb.sql.catalog.partition_bounds import key_types
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.child_scans import COMPILE_ROWS
 from txndb.sql.executor.codegen import Codegen, Row, batch_project, row_condition, row_tuple
@@ -20,7 +21,6 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.modify.relation import ResultRelation
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.writes.writer import in_turns
-from txndb.sql.plan.logical import PartitionLevel
 from txndb.sql.plan.physical import PARTITION_CHECK, InsertPlan, ModifyPlan
 from txndb.sql.types import format_text
 
@@ -73,8 +73,8 @@ class TupleRouter:
         self._children: dict[int, ChildRelation] = {}
         self._in_bounds = row_condition(Codegen(plan.layout, builder.param_count), (self._plan.condition,))
         self._keys = {
-            table_id: row_tuple(Codegen(plan.layout, builder.param_count), level.key)
-            for table_id, level in self._plan.levels.items()
+            shape: row_tuple(Codegen(plan.layout, builder.param_count), key.exprs)
+            for shape, key in self._plan.levels.keys.items()
         }
 
     def child(self, table_id: int) -> ChildRelation:
@@ -95,7 +95,7 @@ class TupleRouter:
     def route(self, row: Row, x: ExecContext) -> ResultRelation:
         """Return the partition for a new row; raise 23514 if there is none."""
         at = self.table.id
-        levels = self._plan.levels
+        tables = self._plan.levels.hierarchy
         if not self._in_bounds(row, x.params, x.env):
             name = self.table.name
             raise sql_error(
@@ -103,12 +103,11 @@ class TupleRouter:
                 f'new row for relation "{name}" violates partition constraint',
                 **table_fields(self.table),
             )
-        while at in levels:
-            level = levels[at]
-            key = self._keys[at](row, x.params, x.env)
-            at = level.partition_bounds.find(key)
-            if not at:
-                raise _no_partition(level, key, x)
+        while (bounds := tables.bounds.get(at)) is not None:
+            key = self._keys[tables.shapes[at]](row, x.params, x.env)
+            if not (found := bounds.find(key)):
+                raise _no_partition(tables.tables[at], key, x)
+            at = found
         return self.child(at)
 
     async def insert(self, rows: Rows, x: ExecContext, *, is_returning: bool) -> Rows:
@@ -153,9 +152,8 @@ class TupleRouter:
         return groups, None
 
 
-def _no_partition(level: PartitionLevel, key: Row, x: ExecContext) -> SqlError:
-    table = level.table
-    pairs = zip(level.partition_bounds.types, key, strict=True)
+def _no_partition(table: TableDesc, key: Row, x: ExecContext) -> SqlError:
+    pairs = zip(key_types(table), key, strict=True)
     names = ", ".join(part.label for part in table.partition_key)
     values = ", ".join(
         "null" if value is None else format_text(type_, value, x.env) for type_, value in pairs
