@@ -69,6 +69,7 @@ def test_first_execution_makes_as_many_calls_with_ten_times_the_partitions(is_di
         session = await new_session()
         await run_script(session, SCHEMA)
         await add_days(session, range(4), is_divided=is_divided)
+        await rows(session, "INSERT INTO orders VALUES (0, 0)")
         few = await calls_of_new_statements(session, "few")
         await add_days(session, range(4, 40), is_divided=is_divided)
         many = await calls_of_new_statements(session, "many")
