@@ -100,7 +100,7 @@ class SqlNode:
         self.compile_program: ProgramCompiler = scan_spec.ProgramCompiler()
         rand = node.env.rand
         time = node.env.time
-        virtual = system_schemas()
+        virtual = system_schemas(node.memory)
         self.leases = NodeLeases(node, self._load_catalog)
         self.services = SqlServices(
             node,

@@ -12,6 +12,7 @@ Invariants:
 2. When the working memory or the scratch space is exhausted, the largest holder of the role that holds the most gives
    way (`shortage`). Others may overdraw the budget meanwhile, because that holder needs time to release its memory.
 3. An owner with little pinned memory is never refused, so that an operator can still inspect and end sessions.
+4. A cache that registers an evictor gives up its memory before anyone is told to spill or is refused.
 """
 
 from __future__ import annotations
@@ -52,6 +53,7 @@ class MemoryKind(StrEnum):
     DUCKDB = "duckdb"
     RECENT_CHANGES = "recent changes"
     REFERENCE_TABLES = "reference tables"
+    CATALOG_ROWS = "catalog rows"
     NOTICES = "notices"
     PREPARED_STATEMENTS = "prepared statements"
     SETTINGS = "settings"
@@ -208,6 +210,8 @@ class MemoryBudget:
         self.scratch_bytes = Counter[Owner]()
         self.holders: Iterable[Holder] = ()
         """The node's sessions."""
+        self.evictors: list[Callable[[int], None]] = []
+        """Each makes a cache free the given number of bytes, or as many as it can."""
 
     def metrics(self) -> dict[str, float]:
         return {
@@ -231,6 +235,12 @@ class MemoryBudget:
     def has_room_for(self, more_bytes: int) -> bool:
         """Return whether optional work may take this much, which must not make others spill."""
         return self.bytes + more_bytes <= self.spill_above_bytes
+
+    def evict_for(self, more_bytes: int) -> None:
+        """Shrink the caches until `has_room_for` holds, or they are empty."""
+        for evict in self.evictors:
+            if (excess_bytes := self.bytes + more_bytes - self.spill_above_bytes) > 0:
+                evict(excess_bytes)
 
     def open(self, kind: MemoryKind, owner: Owner) -> Reservation:
         """Return an empty reservation. The budget does not know of it while it is empty."""
@@ -262,6 +272,8 @@ class MemoryBudget:
         """Raise 53200 unless `owner` may pin `more_bytes` in addition to what it holds."""
         if self._values:
             self.release_values()
+        if self.spillable_bytes + self.pinned_bytes + more_bytes > self.spill_above_bytes:
+            self.evict_for(more_bytes)
         missing_bytes = self._missing_bytes() + more_bytes
         if missing_bytes <= 0:
             return
@@ -283,6 +295,7 @@ class MemoryBudget:
     def relieve(self) -> None:
         """Make the largest holders give way if the budget is overdrawn."""
         self.release_values()
+        self.evict_for(0)
         if (missing_bytes := self._missing_bytes()) > 0:
             victims = judge(claims_of(self._usage(), self.holders).values(), missing_bytes).victims
             self._displace([claim for claim in victims if claim.bytes >= SMALL_BYTES], self._refusal)
@@ -363,6 +376,8 @@ class Reservation:
         self.spillable_bytes = size
         budget.spillable_bytes += growth
         self._record(growth)
+        if growth > 0 and budget.spillable_bytes + budget.pinned_bytes > budget.spill_above_bytes:
+            budget.evict_for(0)
         if self.kind in _LASTING_KINDS:
             if size > budget.write_buffer_bytes:
                 return True

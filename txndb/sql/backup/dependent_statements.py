@@ -137,14 +137,14 @@ class DependentStatements:
                 return
             case TriggerDesc():
                 kind = "TRIGGER"
-                yield str(trigger_definition(self._context, part.id))
+                yield trigger_definition(self._context, owner, part)
                 if part.state in _TRIGGER_STATES:
                     yield f"ALTER TABLE {name} {_TRIGGER_STATES[part.state]} TRIGGER {quote_ident(part.name)}"
             case PolicyDesc():
                 kind = "POLICY"
                 yield self._policy(owner, part)
             case StatisticsDesc():
-                yield str(statistics_definition(True, self._context, part.id))
+                yield statistics_definition(self._context, owner, part)
                 return
             case _:
                 yield self._column(owner, part)

@@ -89,3 +89,28 @@ class PersistentMap(Mapping[K, V]):
                 found += [key for key, value in shard.items() if twin.get(key) is not value]
                 found += twin.keys() - shard.keys()
         return found
+
+
+class RecordingMap(PersistentMap[K, V]):
+    """A view of a map that adds each key that is looked up to a set. It cannot be iterated."""
+
+    __slots__ = ("_note",)
+
+    def __init__(self, source: PersistentMap[K, V], keys: set[Any]) -> None:
+        self._shards = source._shards
+        self._note = keys.add
+
+    def get(self, key: K, default: Any = None) -> Any:
+        self._note(key)
+        return super().get(key, default)
+
+    def __getitem__(self, key: K) -> V:
+        self._note(key)
+        return super().__getitem__(key)
+
+    def __contains__(self, key: object) -> bool:
+        self._note(key)
+        return super().__contains__(key)
+
+    def _in_order(self) -> dict[K, V]:
+        raise AssertionError("an iteration cannot be recorded")

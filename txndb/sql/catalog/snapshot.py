@@ -15,7 +15,7 @@ Invariants:
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from txndb.sql.catalog.compat import older_spelling
@@ -42,7 +42,7 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 from txndb.sql.catalog.newer_facts import FactsByTable, NewerFacts
-from txndb.sql.catalog.persistent import PersistentMap
+from txndb.sql.catalog.persistent import PersistentMap, RecordingMap
 from txndb.sql.catalog.readset import (
     SHARED_OBJECTS,
     SUBSCRIPTIONS,
@@ -122,8 +122,8 @@ class Catalog:
         transaction conflict with DDL.
         """
         self.derived: dict[object, object] = {}
-        """A cache of values computed from exactly this catalog, such as the rows of virtual tables. Any change starts
-        an empty one.
+        """A cache of values computed from exactly this catalog, such as the results of privilege checks. Any change
+        starts an empty one.
         """
         self.memo = Memo()
         """A cache that is shared with later catalog versions, for values such as row codecs that stay valid across
@@ -197,6 +197,15 @@ class Catalog:
         made.inputs = set()
         return made
 
+    def recording_everything(self, uses: set[LookupKey]) -> Catalog:
+        """Like `recording`, but also record reads of `descriptors`, and use no cache that could hide a look-up."""
+        made = self.tracking(uses)
+        made.inputs = uses
+        made.descriptors = RecordingMap(self.descriptors, uses)
+        made.derived = {}
+        made.memo = Memo()
+        return made
+
     def note_inputs(self, keys: Iterable[LookupKey]) -> None:
         """Make the cached value that is being computed depend on these look-up keys.
 
@@ -208,6 +217,10 @@ class Catalog:
     def entry(self, key: LookupKey) -> object:
         """Return the catalog's entry for a look-up key. Its identity changes whenever the look-up's result does."""
         return self._named.get(key) or self._groups.get(key)
+
+    def ids_under(self, key: LookupKey) -> Collection[int]:
+        """Return the ids of the objects that a look-up key finds. This adds nothing to the read set."""
+        return [found.id for found in self._named.get(key, ())] or self._groups.get(key, ())
 
     def note(self, keys: Iterable[LookupKey]) -> None:
         """Record these look-up keys as read, for example when a cached result that depends on them is reused."""
@@ -472,6 +485,10 @@ class Catalog:
         self.note((key,))
         return [found for found in self._groups.get(key, _NOTHING).values() if isinstance(found, kind)]
 
+    def objects(self, database_id: int, kind: Any) -> list[Any]:
+        """Return a database's objects of one class or a union of classes, which must not be schemas."""
+        return self._list(relations_of(database_id), kind)
+
     def tables(self, database_id: int) -> list[TableDesc]:
         return self._list(relations_of(database_id), TableDesc)
 
@@ -582,6 +599,9 @@ class CacheInputs:
             keys = catalog.noted | catalog.inputs
         self._entries = [(key, catalog.entry(key)) for key in keys]
         self._stamp = catalog.stamp
+
+    def __iter__(self) -> Iterator[LookupKey]:
+        return (key for key, _ in self._entries)
 
     def unchanged_in(self, catalog: Catalog) -> bool:
         """Tell whether the value is valid in a catalog, which may be older, newer or have uncommitted DDL."""

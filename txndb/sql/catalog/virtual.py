@@ -1,13 +1,22 @@
 """Virtual tables, such as those of pg_catalog, and the session state that they and SQL functions can read.
 
-A registry maps (schema, name) to a `VirtualTable`. Its rows are computed once per scan, from the statement's catalog
-and the session's state, and are not stored.
+A registry maps (schema, name) to a `VirtualTable`. Its rows are not stored, but computed from the statement's catalog
+and the session's state.
 """
 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any, Final, Literal, NamedTuple, Protocol
@@ -335,6 +344,17 @@ class VirtualColumn(msgspec.Struct, frozen=True):
     """A system column is hidden from `*`, and comes after the other columns."""
 
 
+class RowRequest(NamedTuple):
+    """What a scan wants of a virtual table. Columns are given by their positions."""
+
+    keys: Mapping[int, Collection[Datum]] = {}
+    """Only rows with one of these values in each of these columns are wanted. No value is NULL."""
+    needed: Collection[int] | None = None
+    """The columns that are read, or None for all. The others may have any value."""
+
+
+Scan = Callable[[Catalog, SessionInfo, RowRequest], Iterator[list[tuple[Datum, ...]]]]
+"""Yields the requested rows in batches, which may be empty. It has yield points (`txndb.sql.bridge`)."""
 Rows = Callable[[Catalog, SessionInfo], Iterable[tuple[Datum, ...]]]
 StoredRows = Callable[[Catalog, SessionInfo, ReadView, int | None], AsyncIterator[list[tuple[Datum, ...]]]]
 """Yields batches of rows from storage. Given an oid, it may leave out those that have another in their first column."""
@@ -375,6 +395,10 @@ class VirtualTable(msgspec.Struct, frozen=True, eq=False):
     """Whether `rows` hides what the user may not see, so that everyone may read this txndb-specific table."""
     postgres: PostgresVersion | None = None
     """The version whose form of the relation this is, or None if all versions have the same."""
+    scan: Scan | None = None
+    """Produces the same rows as `rows`, but from a cache, and by key."""
+    rows_per_key: Mapping[int, float] = {}
+    """For each column by which `scan` finds rows without visiting others: the expected rows for one value."""
 
     @property
     def is_public(self) -> bool:
@@ -466,6 +490,7 @@ class VirtualSchemas:
         names: NameSource | None = None,
     ) -> None:
         self._tables: dict[tuple[str, str, int], VirtualTable] = {}
+        self._by_oid: dict[tuple[int, int], VirtualTable] = {}
         self._functions: dict[tuple[str, int], CatalogFunction] = {}
         self.names = names
         for table in tables:
@@ -491,6 +516,12 @@ class VirtualSchemas:
     def register(self, table: VirtualTable) -> None:
         for major in BY_MAJOR if table.postgres is None else (table.postgres.major,):
             self._tables[table.schema, table.name, major] = table
+            if table.schema != INTERNAL:
+                self._by_oid[table.oid, major] = table
+
+    def by_oid(self, oid: int, postgres: PostgresVersion) -> VirtualTable | None:
+        """Return the virtual table outside `txndb_internal` that has this oid, or None."""
+        return self._by_oid.get((oid, postgres.major))
 
     def find(self, schema: str, name: str, postgres: PostgresVersion) -> VirtualTable | None:
         """Return the virtual table with this schema and name, or None. Tables of extensions are found by `find_member`

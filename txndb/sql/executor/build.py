@@ -49,10 +49,11 @@ from txndb.sql.executor.operators.merge_join import MergeJoin
 from txndb.sql.executor.operators.or_join import Arm, OrJoin
 from txndb.sql.executor.operators.pairing import Pairing
 from txndb.sql.executor.operators.recursion import Recursive, WorkingTable
-from txndb.sql.executor.operators.scan import PointScan, StoredVirtualScan, VirtualScan
+from txndb.sql.executor.operators.scan import PointScan
 from txndb.sql.executor.operators.setop import SetOperation
 from txndb.sql.executor.operators.sort import IncrementalSort, Order, Sort
 from txndb.sql.executor.operators.values import FEW_ROWS, FoldedRows, plain_rows
+from txndb.sql.executor.operators.virtual_scan import CachedVirtualScan, StoredVirtualScan, VirtualScan
 from txndb.sql.executor.operators.window import Function, Window
 from txndb.sql.executor.read_committed import KeysOf
 from txndb.sql.executor.references.scans import UnderCatalogLease
@@ -173,9 +174,10 @@ class Builder:
         return Append(children, pruning, row_tuple(self.gen(), pruning.values if pruning else ()))
 
     def _virtual(self, node: ph.VirtualRows) -> ops.Operator:
-        if node.table.stored_rows is None:
-            return VirtualScan(node.table)
-        return StoredVirtualScan(node.table, row_tuple(self.gen(), (node.oid,) if node.oid else ()))
+        table = node.table
+        keys = [(key, row_tuple(self.gen(), key.values)) for key in node.keys]
+        scan = VirtualScan(table) if table.scan is None else CachedVirtualScan(table, keys, node.needed)
+        return scan if table.stored_rows is None else StoredVirtualScan(scan, table, keys)
 
     def _function(self, node: ph.FunctionRows) -> ops.Operator:
         self.effects.note(node.args)

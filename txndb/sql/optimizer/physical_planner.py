@@ -23,13 +23,13 @@ from txndb.sql.optimizer.joins.search import JoinSearch
 from txndb.sql.optimizer.properties import has_own_order
 from txndb.sql.optimizer.sorting import as_order, plan_first_ranks, plan_limit, plan_sort, sort_rows
 from txndb.sql.optimizer.subplans import plan_apply
+from txndb.sql.optimizer.virtual_scans import plan_virtual_filter, plan_virtual_scan
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan import physical as ph
-from txndb.sql.plan.expr import Call, Col, Expr, columns_of, is_volatile
+from txndb.sql.plan.expr import Col, Expr, is_volatile
 from txndb.sql.types.core import BPCHAR
 from txndb.sql.types.representations import ValueKind
 
-VIRTUAL_ROWS: Final = 100.0
 FUNCTION_ROWS: Final = 100.0
 RECURSION_ROUNDS: Final = 10.0
 
@@ -83,9 +83,8 @@ class PhysicalPlanner:
         below = self.choose(node.input, wanted)
         if not node.conditions:
             return below
-        if isinstance(node.input, lo.VirtualScan) and node.input.table.stored_rows is not None:
-            assert isinstance(below, ph.VirtualRows)
-            below = replace(below, oid=_required_value(node.input.columns[0], node.conditions))
+        if isinstance(node.input, lo.VirtualScan):
+            return plan_virtual_filter(self.context, node.input, node.conditions)
         rows = max(1.0, below.rows * self._estimator.of(node.conditions))
         return ph.FilterRows(
             conditions=node.conditions, **above(below, costs.of_exprs(node.conditions), rows=rows)
@@ -250,7 +249,7 @@ class PhysicalPlanner:
 
         match node:
             case lo.VirtualScan():
-                return ph.VirtualRows(table=node.table, **leaf(VIRTUAL_ROWS))
+                return plan_virtual_scan(node)
             case lo.FunctionScan():
                 call: dict[str, Any] = {
                     "name": node.name,
@@ -278,21 +277,6 @@ class PhysicalPlanner:
         if node.name == "unnest" and kinds[:1] == [ValueKind.ARRAY]:
             return values.estimate(node.args[:1], lambda array: len(array or ()), FUNCTION_ROWS, 1.0)
         return FUNCTION_ROWS
-
-
-def _required_value(column: Col, conditions: tuple[Expr, ...]) -> Expr | None:
-    """Return the value in a condition `column = value`, if it is the same for all rows."""
-    for condition in conditions:
-        if isinstance(condition, Call) and condition.operator and condition.name == "=":
-            for side, value in (condition.args, condition.args[::-1]):
-                is_column = isinstance(side, Col) and side.id == column.id
-                if (
-                    is_column
-                    and value.type.oid == column.type.oid
-                    and not (columns_of(value) or is_volatile(value))
-                ):
-                    return value
-    return None
 
 
 def _may_merge(exprs: Sequence[Expr], below: ph.ProjectRows) -> bool:

@@ -153,6 +153,8 @@ class VirtualScan(Logical, frozen=True, eq=False):
 
     table: VirtualTable
     alias: str
+    needed: frozenset[int] | None = None
+    """The ids of the columns that the plan reads, or None for all."""
 
 
 class FunctionScan(Logical, frozen=True, eq=False):

@@ -279,12 +279,25 @@ class AppendRows(Physical, frozen=True, eq=False, kw_only=True):
         return self.child_plans
 
 
+class VirtualKey(msgspec.Struct, frozen=True):
+    """The values that a filter allows in the column at position `column` of a virtual table.
+
+    They are given as a `list` of expressions, as one `array`, or as a regular expression (`pattern`).
+    """
+
+    column: int
+    form: Literal["list", "array", "pattern"]
+    values: tuple[Expr, ...]
+
+
 class VirtualRows(Physical, frozen=True, eq=False, kw_only=True):
     """Rows of a virtual table."""
 
     table: VirtualTable
-    oid: Expr | None = None
-    """A value that a filter above requires of the first column, so that other stored rows need not be read."""
+    keys: tuple[VirtualKey, ...] = ()
+    """What the filter above requires. The scan may leave out other rows, but need not."""
+    needed: frozenset[int] | None = None
+    """The positions of the columns that the plan reads, or None for all."""
 
 
 class FunctionRows(Physical, frozen=True, eq=False, kw_only=True):

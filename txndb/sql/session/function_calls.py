@@ -11,7 +11,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import FIRST_USER_ID
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.session import ABORTED, Session
-from txndb.sql.system.lookup import namespace_name, rows_by
+from txndb.sql.system.lookup import find_row, namespace_name
 from txndb.sql.types.core import type_by_oid
 from txndb.sql.types.text.strings import quote_ident
 
@@ -26,7 +26,7 @@ async def prepare_call(session: Session, function_oid: int, argument_count: int)
     async with session.current_names():
         functions = session.context.functions
         context = replace(functions, catalog=functions.catalog.tracking(None))
-        function = rows_by(context, "pg_proc").get(function_oid)
+        function = find_row(context, "pg_proc", oid=function_oid)
         if function is None:
             raise sql_error(SqlState.UNDEFINED_FUNCTION, f"function with OID {function_oid} does not exist")
         name = f"{quote_ident(namespace_name(context, function['pronamespace']))}.{quote_ident(function['proname'])}"

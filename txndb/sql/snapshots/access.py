@@ -15,7 +15,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import parse
-from txndb.sql.system.functions import relations_by_oid
+from txndb.sql.system.functions import relation_by_oid
 from txndb.sql.types.text.strings import quote_ident
 
 
@@ -29,7 +29,7 @@ def readable_table(context: CatalogContext, oid: int) -> TableDesc:
     catalog = context.catalog
     table = by_oid(context, oid)
     if not isinstance(table, TableDesc):
-        if (relation := relations_by_oid(context).get(oid)) is not None:
+        if (relation := relation_by_oid(context, oid)) is not None:
             raise sql_error(
                 SqlState.WRONG_OBJECT_TYPE, f'"{relation[1]}" is not a table or materialized view'
             )

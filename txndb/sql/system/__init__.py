@@ -5,6 +5,7 @@ and 18 is here with its columns (see `relations`). The relations that describe u
 those in `without_effect.toml`.
 
 Rows come from the statement's catalog, the session and the node's statistics. Only sizes and large objects are stored.
+The rows that depend only on the catalog are divided into `sections`, found by `keys`, and kept in the `row_cache`.
 The planner finds the tables and functions in a registry, which `system_schemas` creates once for each node.
 
 Invariants
@@ -22,6 +23,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from txndb.memory.budget import MemoryBudget
 from txndb.sql.catalog.virtual import VirtualSchemas, VirtualTable
 from txndb.sql.executor.large_objects import large_object_functions
 from txndb.sql.functions.definition import CatalogFunction
@@ -64,7 +66,10 @@ from txndb.sql.system.functions import function_functions, general_functions
 from txndb.sql.system.large_objects import STORED_ROWS
 from txndb.sql.system.names import BuiltinNames
 from txndb.sql.system.privileges import privilege_functions
-from txndb.sql.system.relations import Maker, Row, read_relations, virtual_table
+from txndb.sql.system.relations import Maker, Row, read_relations
+from txndb.sql.system.row_cache import RowCache, Source
+from txndb.sql.system.sections import whole
+from txndb.sql.system.tables import cached_table, computed_table, empty_table
 from txndb.sql.system.view_functions import view_functions
 from txndb.sql.types.postgres_versions import POSTGRES_VERSIONS, PostgresVersion
 
@@ -96,9 +101,14 @@ _MAKERS: Final[dict[str, Maker]] = {
 They are found by naming convention: `pg_x` produces pg_catalog.pg_x, and `info_x` produces information_schema.x.
 """
 _OF_SESSION: Final = words(
-    "pg_cursors pg_sequences pg_settings pg_subscription pg_timezone_abbrevs pg_timezone_names pg_prepared_statements"
+    """pg_cursors pg_sequences pg_settings pg_subscription pg_timezone_abbrevs pg_timezone_names pg_prepared_statements
+    enabled_roles applicable_roles administrable_role_authorizations"""
 )
-"""The relations, besides those about activity and statistics, whose rows can change while the catalog does not."""
+"""The relations, besides those about activity and statistics, that describe the session, or that can change while the
+catalog does not.
+"""
+_Table = tuple[VirtualTable, Source | None]
+"""A system relation's table, and the source of its rows if they are cached."""
 
 
 def catalog_functions() -> list[CatalogFunction]:
@@ -128,13 +138,22 @@ def catalog_functions() -> list[CatalogFunction]:
     ]
 
 
-def system_schemas() -> VirtualSchemas:
-    """Return a node's registry of all system relations and catalog functions."""
-    return VirtualSchemas(*_built_in())
+def system_schemas(budget: MemoryBudget | None = None) -> VirtualSchemas:
+    """Return a node's registry of all system relations and catalog functions. Cached rows count towards `budget`."""
+    tables, functions, names = _built_in()
+    rows = RowCache(budget or MemoryBudget())
+    return VirtualSchemas([_on_node(rows, *table) for table in tables], functions, names)
+
+
+def _on_node(rows: RowCache, table: VirtualTable, source: Source | None) -> VirtualTable:
+    if source is None:
+        return table
+    table = replace(table, scan=partial(rows.scan, source))
+    return table_statistics.with_sizes(table) if table.name == "pg_class" else table
 
 
 @cache
-def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames]:
+def _built_in() -> tuple[list[_Table], list[CatalogFunction], BuiltinNames]:
     """Return the immutable tables and functions that all nodes of a process share."""
     functions = catalog_functions()
     builtins = Builtins(described(f) for one in functions for f in overloads_of(one))
@@ -143,22 +162,17 @@ def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames
         **information_schema_acl.MAKERS,
         **information_schema_types.MAKERS,
         **information_schema_usage.MAKERS,
-        "pg_aggregate": lambda view: (
-            *builtins.pg_aggregate(view),
-            *routines.stored_aggregates(builtins, view),
-        ),
-        "pg_proc": lambda view: (*builtins.pg_proc(view), *routines.stored_procs(view)),
-        "pg_depend": partial(dependencies.pg_depend, builtins),
-        "pg_type": builtins.pg_type,
+        "pg_aggregate": whole(builtins.pg_aggregate) + routines.stored_aggregates(builtins),
+        "pg_proc": whole(builtins.pg_proc) + routines.stored_procs,
+        "pg_depend": dependencies.depend_sections(builtins),
+        "pg_type": builtins.type_sections(),
     }
     tables = [table for version in POSTGRES_VERSIONS.values() for table in _tables(version, makers, builtins)]
     functions += function_functions(builtins)
     return tables, list(map(routines.with_user_functions, functions)), BuiltinNames(builtins)
 
 
-def _tables(
-    postgres: PostgresVersion, makers: dict[str, Maker], builtins: Builtins
-) -> Iterator[VirtualTable]:
+def _tables(postgres: PostgresVersion, makers: dict[str, Maker], builtins: Builtins) -> Iterator[_Table]:
     """Yield the system relations of one version of PostgreSQL."""
     relations = read_relations(postgres.major)
     constant_rows: dict[str, Callable[[], Iterable[Row]]] = {
@@ -171,15 +185,19 @@ def _tables(
     }
     for relation in relations:
         maker = makers.get(relation.name)
-        if maker is not None and relation.schema == "information_schema":
-            maker = partial(information_schema_acl.accessible, maker)
-        built_in = constant_rows.get(relation.name, tuple)
         of_cluster = hasattr(activity, relation.name)
         of_sequences = relation.name == "pg_sequences"
-        may_wait = any(hasattr(module, relation.name) for module in _WAITING)
-        per_session = of_cluster or may_wait or relation.name in _OF_SESSION
-        table = virtual_table(relation, postgres, maker, per_session=per_session, built_in=built_in)
-        if relation.name == "pg_class":
-            table = replace(table, rows=table_statistics.with_sizes(relation, table.rows))
-        table = replace(table, stored_rows=STORED_ROWS.get(relation.name))
-        yield replace(table, of_cluster=of_cluster, of_sequences=of_sequences, may_wait=may_wait)
+        may_wait = of_sequences or any(hasattr(module, relation.name) for module in _WAITING)
+        if maker is None:
+            yield replace(empty_table(relation, postgres), stored_rows=STORED_ROWS.get(relation.name)), None
+        elif of_cluster or may_wait or relation.name in _OF_SESSION:
+            table = computed_table(relation, postgres, maker)
+            yield replace(table, of_cluster=of_cluster, of_sequences=of_sequences, may_wait=may_wait), None
+        else:
+            sections = whole(maker)
+            if relation.schema == "information_schema":
+                sections = sections.mapped(information_schema_acl.if_accessible)
+            table, source = cached_table(
+                relation, postgres, sections, constant_rows.get(relation.name, tuple)
+            )
+            yield replace(table, stored_rows=STORED_ROWS.get(relation.name)), source

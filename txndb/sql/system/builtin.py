@@ -24,8 +24,9 @@ from txndb.sql.catalog.descriptors import (
     ROOT_ROLE_ID,
     ArgumentDesc,
     Callee,
-    SequenceDesc,
+    TableDesc,
     TypeDesc,
+    ViewDesc,
     recorded,
 )
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID
@@ -39,6 +40,7 @@ from txndb.sql.parse.keywords import words
 from txndb.sql.system.extensions import member_namespace
 from txndb.sql.system.relations import FIRST_SYSTEM_ROW_TYPE, Relation, Row, View
 from txndb.sql.system.roles import acl_texts
+from txndb.sql.system.sections import Sections, each, later, whole
 from txndb.sql.types.casts import Coercion, all_casts, find_cast
 from txndb.sql.types.core import (
     ANY,
@@ -469,34 +471,32 @@ class Builtins:
                 row = self._type_row(ROW_TYPES, relation.name, schema_id)
                 yield {**row, "oid": oid, "typrelid": relation.oid, "typarray": 0}
 
-    def pg_type(self, view: View) -> Iterator[Row]:
-        """Yield the pg_type rows that depend on the database: extension types, user-defined types and tables' row
-        types.
-        """
+    def type_sections(self) -> Sections:
+        """Return the pg_type rows that depend on the database: extension types, user-defined types and row types."""
+        stored = each(TypeDesc)(self._stored_type) + each(TableDesc | ViewDesc)(self._stored_row_type)
+        return whole(self._extension_types) + stored
+
+    def _extension_types(self, view: View) -> Iterator[Row]:
         unlisted = view.unlisted
         for one in all_types():
             if (extension := type_extension(one.oid)) and extension not in unlisted:
                 yield self._type_row(one.oid, one.name, member_namespace(view, extension))
         yield from self._row_types(view.relations, of_extensions=True)
-        catalog = view.catalog
-        here = view.info.database_id
-        relations = [found for found in catalog.relations(here) if not isinstance(found, SequenceDesc)]
-        rows = [
-            TypeDesc(found.id, here, found.schema_id, found.name, composite=True, owner_id=found.owner_id)
-            for found in relations
-        ]
-        for stored in (*catalog.types(here), *rows):
-            row = self._type_row(
-                stored.base_oid or stored.oid, stored.name, stored.schema_id, stored.owner_id
-            )
-            row |= self._domain_columns(view, stored) if stored.base_oid else {}
-            yield {**row, "typrelid": stored.id * stored.composite, "typacl": acl_texts(view, stored.acl)}
-            array = self._type_row(stored.oid + 1, f"_{stored.name}", stored.schema_id, stored.owner_id)
-            yield {**array, "typcollation": row["typcollation"]}
+
+    def _stored_row_type(self, view: View, found: TableDesc | ViewDesc) -> Iterator[Row]:
+        place = found.id, found.database_id, found.schema_id, found.name
+        return self._stored_type(view, TypeDesc(*place, composite=True, owner_id=found.owner_id))
+
+    def _stored_type(self, view: View, stored: TypeDesc) -> Iterator[Row]:
+        row = self._type_row(stored.base_oid or stored.oid, stored.name, stored.schema_id, stored.owner_id)
+        row |= self._domain_columns(view, stored) if stored.base_oid else {}
+        yield {**row, "typrelid": stored.id * stored.composite, "typacl": acl_texts(view, stored.acl)}
+        array = self._type_row(stored.oid + 1, f"_{stored.name}", stored.schema_id, stored.owner_id)
+        yield {**array, "typcollation": row["typcollation"]}
 
     def _domain_columns(self, view: View, stored: TypeDesc) -> Row:
         """Return the pg_type columns in which a domain's row differs from the row of its base type."""
-        default = stored.default and definition_sql(view.context, stored.default)
+        default = stored.default and later(definition_sql, stored.default)
         return {
             **dict.fromkeys(("typelem", "typmodin", "typmodout", "typsubscript"), 0),
             "oid": stored.oid,
@@ -515,7 +515,8 @@ class Builtins:
         }
 
 
-def pg_range(view: View) -> Iterator[Row]:
+@whole
+def _built_in_ranges(view: View) -> Iterator[Row]:
     for several, oid in MULTIRANGES.items():
         element = RANGE_ELEMENTS[oid]
         yield {
@@ -525,31 +526,35 @@ def pg_range(view: View) -> Iterator[Row]:
             "rngcollation": 0,
             "rngsubopc": OPERATOR_CLASS_BY_TYPE[element],
         }
-    for stored in view.catalog.types(view.info.database_id):
-        if subtype_oid := stored.subtype_oid:
-            difference = stored.subtype_diff or Callee()
-            built_in_oid = function_oid(difference.name, (subtype_oid, subtype_oid)) if difference.name else 0
-            yield {
-                "rngmultitypid": range_types(view.catalog, stored.oid).multirange.oid,
-                "rngtypid": stored.oid,
-                "rngsubtype": subtype_oid,
-                "rngcollation": stored.collation.oid
-                if stored.collation
-                else type_facts(subtype_oid).collation,
-                "rngsubopc": btree_class(subtype_oid),
-                "rngsubdiff": difference.function_id or built_in_oid,
-            }
 
 
-def pg_enum(view: View) -> Iterator[Row]:
-    for stored in view.catalog.types(view.info.database_id):
-        for at, label in enumerate(stored.labels, 1):
-            yield {
-                "oid": label_part(stored, at - 1).id,
-                "enumtypid": stored.oid,
-                "enumsortorder": float(at),
-                "enumlabel": label.name,
-            }
+@each(TypeDesc)
+def _stored_range(view: View, stored: TypeDesc) -> Iterator[Row]:
+    if subtype_oid := stored.subtype_oid:
+        difference = stored.subtype_diff or Callee()
+        built_in_oid = function_oid(difference.name, (subtype_oid, subtype_oid)) if difference.name else 0
+        yield {
+            "rngmultitypid": range_types(view.catalog, stored.oid).multirange.oid,
+            "rngtypid": stored.oid,
+            "rngsubtype": subtype_oid,
+            "rngcollation": stored.collation.oid if stored.collation else type_facts(subtype_oid).collation,
+            "rngsubopc": btree_class(subtype_oid),
+            "rngsubdiff": difference.function_id or built_in_oid,
+        }
+
+
+pg_range = _built_in_ranges + _stored_range
+
+
+@each(TypeDesc)
+def pg_enum(view: View, stored: TypeDesc) -> Iterator[Row]:
+    for at, label in enumerate(stored.labels, 1):
+        yield {
+            "oid": label_part(stored, at - 1).id,
+            "enumtypid": stored.oid,
+            "enumsortorder": float(at),
+            "enumlabel": label.name,
+        }
 
 
 def operator_oid(operator: Operator) -> int:

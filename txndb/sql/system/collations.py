@@ -7,13 +7,14 @@ from typing import Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ROOT_ROLE_ID, DatabaseDesc
+from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ROOT_ROLE_ID, CollationDesc, DatabaseDesc
 from txndb.sql.catalog.names import CatalogNames, collation_name
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction, Types, with_types
-from txndb.sql.system.lookup import rows_by
+from txndb.sql.system.lookup import find_row
 from txndb.sql.system.objects import UTF8
 from txndb.sql.system.relations import Row, View
+from txndb.sql.system.sections import each
 from txndb.sql.types import icu
 from txndb.sql.types.collations import DEFAULT, INDETERMINATE, Collation, built_in_by_oid
 from txndb.sql.types.core import ANY, NAME, OID, TEXT, UNKNOWN
@@ -45,12 +46,12 @@ def built_in_collations(postgres: PostgresVersion) -> Iterator[Row]:
             }
 
 
-def pg_collation(view: View) -> Iterator[Row]:
-    for own in view.catalog.collations(view.info.database_id):
-        row = _row(own.collation, view.postgres)
-        if own.locale:
-            row["collversion"] = icu.collator(own.locale).version
-        yield row | {"collname": own.name, "collnamespace": own.schema_id, "collowner": own.owner_id}
+@each(CollationDesc)
+def pg_collation(view: View, own: CollationDesc) -> Iterator[Row]:
+    row = _row(own.collation, view.postgres)
+    if own.locale:
+        row["collversion"] = icu.collator(own.locale).version
+    yield row | {"collname": own.name, "collnamespace": own.schema_id, "collowner": own.owner_id}
 
 
 def _row(one: Collation, postgres: PostgresVersion) -> dict[str, object]:
@@ -91,7 +92,7 @@ def _collation_for(types: Types, context: CatalogContext, _value: object) -> str
 
 
 def _actual_version(context: CatalogContext, oid: int) -> str | None:
-    row = rows_by(context, "pg_collation").get(oid)
+    row = find_row(context, "pg_collation", oid=oid)
     if row is None:
         raise sql_error(SqlState.UNDEFINED_OBJECT, f"collation with OID {oid} does not exist")
     if row["collprovider"] == "b":

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Iterable, Iterator
+
+from msgspec.structs import replace
 
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.dependencies import PARTS
@@ -25,46 +26,44 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.large_objects import has_large_object_comments
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.part_oids import check_part
-from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
+from txndb.sql.functions.extensions import PLPGSQL
 from txndb.sql.system.dependencies import Location, locate
 from txndb.sql.system.large_objects import comment_on
+from txndb.sql.system.lookup import find_rows
 from txndb.sql.system.objects import not_null_constraints
 from txndb.sql.system.relations import Row, View, catalog_oid
+from txndb.sql.system.sections import each, whole
 from txndb.sql.types.core import INT4, NAME, OID, TEXT
 
 
-def _comments(catalog: Catalog, database_id: int) -> Iterator[tuple[Location, str]]:
-    """Yield the location and the comment of each object of a database, and of its columns, indexes, constraints, etc.
+def _comments(
+    catalog: Catalog, database_id: int, found: SchemaObject | SchemaDesc
+) -> Iterator[tuple[Location, str]]:
+    """Yield the location and the comment of an object, and of its columns, indexes, constraints, etc.
 
     The comment is empty if there is none.
     """
-    objects: list[SchemaObject | SchemaDesc] = [
-        *catalog.contents(database_id),
-        *catalog.schemas(database_id),
-        *catalog.extensions(database_id),
-    ]
-    for found in {one.id: one for one in objects}.values():
-        is_public = found.id == PUBLIC_SCHEMA_ID
-        yield locate(found), _of_public(catalog, database_id, found.comment) if is_public else found.comment
-        if isinstance(found, PublicationDesc):
-            continue  # Its members have no comments.
-        for column in getattr(found, "columns", ()):
-            yield ("pg_class", found.id, column.position + 1), column.comment
-        if isinstance(found, TableDesc | TypeDesc):
-            for at, check in enumerate(found.checks):
-                yield ("pg_constraint", check_part(found, at).id, 0), check.comment
-            for oid, constraint, _ in not_null_constraints(catalog, found):
-                yield ("pg_constraint", oid, 0), constraint.comment
-        for kind in PARTS.values():
-            for part in getattr(found, kind.field, ()) if kind.field not in ("columns", "checks") else ():
-                is_constraint = isinstance(part, IndexDesc) and part.constraint
-                oid = part.oid if isinstance(part, IndexDesc) else part.id
-                yield ("pg_constraint" if is_constraint else kind.system_catalog, oid, 0), part.comment
-                if is_constraint:
-                    yield ("pg_class", oid, 0), recorded(part).get(INDEX_COMMENT, "")
+    is_public = found.id == PUBLIC_SCHEMA_ID
+    yield locate(found), _of_public(catalog, database_id, found.comment) if is_public else found.comment
+    if isinstance(found, PublicationDesc):
+        return  # Its members have no comments.
+    for column in getattr(found, "columns", ()):
+        yield ("pg_class", found.id, column.position + 1), column.comment
+    if isinstance(found, TableDesc | TypeDesc):
+        for at, check in enumerate(found.checks):
+            yield ("pg_constraint", check_part(found, at).id, 0), check.comment
+        for oid, constraint, _ in not_null_constraints(catalog, found):
+            yield ("pg_constraint", oid, 0), constraint.comment
+    for kind in PARTS.values():
+        for part in getattr(found, kind.field, ()) if kind.field not in ("columns", "checks") else ():
+            is_constraint = isinstance(part, IndexDesc) and part.constraint
+            oid = part.oid if isinstance(part, IndexDesc) else part.id
+            yield ("pg_constraint" if is_constraint else kind.system_catalog, oid, 0), part.comment
+            if is_constraint:
+                yield ("pg_class", oid, 0), recorded(part).get(INDEX_COMMENT, "")
 
 
 def _of_public(catalog: Catalog, database_id: int, shared_comment: str) -> str:
@@ -75,10 +74,28 @@ def _of_public(catalog: Catalog, database_id: int, shared_comment: str) -> str:
     return shared_comment or "standard public schema"
 
 
-def pg_description(view: View) -> Iterator[Row]:
-    for (name, oid, number), text in _comments(view.catalog, view.info.database_id):
+def _descriptions(view: View, found: SchemaObject | SchemaDesc) -> Iterator[Row]:
+    for (name, oid, number), text in _comments(view.catalog, view.info.database_id, found):
         if text:
             yield {"objoid": oid, "classoid": catalog_oid(name), "objsubid": number, "description": text}
+
+
+@each(SchemaDesc)
+def _of_own_schema(view: View, schema: SchemaDesc) -> Iterable[Row]:
+    return _descriptions(view, schema) if schema.database_id else ()
+
+
+@whole
+def _of_initial_objects(view: View) -> Iterator[Row]:
+    """List the comments on the shared schema `public`, and on plpgsql while it has no stored descriptor."""
+    here = view.info.database_id
+    if (public := view.catalog.schema("public", here)) is not None and not public.database_id:
+        yield from _descriptions(view, public)
+    if (plpgsql := view.catalog.extension(here, PLPGSQL.name)) is not None and plpgsql.id == PLPGSQL.id:
+        yield from _descriptions(view, plpgsql)
+
+
+pg_description = _of_own_schema + each(SchemaObject)(_descriptions) + _of_initial_objects
 
 
 def pg_shdescription(view: View) -> Iterator[Row]:
@@ -97,30 +114,16 @@ def pg_shdescription(view: View) -> Iterator[Row]:
 
 def _of_object(context: CatalogContext, oid: int, catalog_name: str | None = None) -> str | None:
     catalog = context.catalog.tracking(None)
-    by_catalog = _by_oid(catalog, context.info.database_id).get(oid, {})
+    rows = find_rows(replace(context, catalog=catalog), "pg_description", objoid=oid)
+    by_catalog = {row["classoid"]: row["description"] for row in rows if not row["objsubid"]}
     may_be_large_object = catalog_name == "pg_largeobject" or (catalog_name is None and not by_catalog)
     if may_be_large_object and has_large_object_comments(catalog, context.info.database_id):
         return wait(comment_on(catalog, context.info, oid))
-    return by_catalog.get(catalog_name) if catalog_name is not None else next(iter(by_catalog.values()), None)
-
-
-def _by_oid(catalog: Catalog, database_id: int) -> dict[int, dict[str, str]]:
-    """Return the comments on a database's objects (not on columns), keyed by oid and then by system catalog name.
-
-    The result is cached with the catalog, because clients call obj_description for every table that they list.
-    """
-    key = ("pgcatalog comments", database_id)
-    kept: Any = catalog.derived.get(key)
-    if kept is None:
-        noted: set[LookupKey] = set()
-        found: dict[int, dict[str, str]] = {}
-        for (name, oid, number), text in _comments(catalog.tracking(noted), database_id):
-            if text and not number:
-                found.setdefault(oid, {})[name] = text
-        kept = catalog.derived[key] = found, noted
-    found, noted = kept
-    catalog.note(noted)
-    return found
+    return (
+        by_catalog.get(catalog_oid(catalog_name))
+        if catalog_name is not None
+        else next(iter(by_catalog.values()), None)
+    )
 
 
 def _of_column(context: CatalogContext, oid: int, number: int) -> str | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from typing import Any, Final, cast
 
 from txndb.sql.catalog.acl.lists import Owned
@@ -11,13 +12,16 @@ from txndb.sql.catalog.dependencies import PARTS, Address, edges_of
 from txndb.sql.catalog.descriptors import (
     PG_CATALOG_OID,
     ROOT_ROLE_ID,
+    CollationDesc,
     ColumnDesc,
     DatabaseDesc,
     ExtensionDesc,
     FunctionDesc,
+    PublicationDesc,
     RoleDesc,
     SchemaDesc,
     SchemaObject,
+    SearchDesc,
     SequenceDesc,
     TableDesc,
     TablespaceDesc,
@@ -25,13 +29,14 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 from txndb.sql.catalog.part_oids import check_part, default_part
-from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.functions.extensions import EXTENSIONS
+from txndb.sql.catalog.snapshot import Catalog, Relation
+from txndb.sql.functions.extensions import EXTENSIONS, EXTENSIONS_BY_ID
 from txndb.sql.functions.registry import OPERATORS
 from txndb.sql.system.builtin import LANGUAGES, OPERATOR_CLASS_BY_TYPE, Builtins, numbered_casts, operator_oid
 from txndb.sql.system.extensions import extension_oid
 from txndb.sql.system.objects import has_default, not_null_constraints
 from txndb.sql.system.relations import Row, View, catalog_oid
+from txndb.sql.system.sections import Sections, each, whole
 from txndb.sql.system.view_origins import rule_action
 from txndb.sql.types.core import DEFINITIONS, ROW_TYPES, type_extension
 from txndb.sql.types.operator_classes import CLASSES
@@ -40,14 +45,10 @@ from txndb.sql.types.search.dictionaries import TEMPLATES, UNACCENT
 _SELECT_EVENT: Final = "1"
 
 
-def _views(view: View) -> list[TableDesc | ViewDesc]:
-    here = view.info.database_id
-    return [*view.catalog.views(here), *(table for table in view.catalog.tables(here) if table.query)]
-
-
-def pg_rewrite(view: View) -> Iterator[Row]:
-    """List one rule per view, as PostgreSQL does. The rule has the view's oid."""
-    for found in _views(view):
+@each(ViewDesc, TableDesc)
+def pg_rewrite(view: View, found: TableDesc | ViewDesc) -> Iterator[Row]:
+    """Yield the one rule that a view has in PostgreSQL. The rule has the view's oid."""
+    if found.query:
         yield {
             "oid": found.id,
             "rulename": "_RETURN",
@@ -119,12 +120,16 @@ def _members(builtins: Builtins) -> Iterator[tuple[str, str, int]]:
         yield type_extension(type_oid), "pg_opclass", class_oid
 
 
-def pg_depend(builtins: Builtins, view: View) -> Iterator[Row]:
-    """List the dependencies between the objects of the current database.
+def depend_sections(builtins: Builtins) -> Sections:
+    """Return the rows of pg_depend: the dependencies between the objects of the current database.
 
     These are the dependencies that txndb's catalog tracks, plus those that PostgreSQL also records, such as that of an
     object on its schema or of an array type on its element type.
     """
+    return whole(partial(_of_extensions, builtins)) + _of_publication + _of_object
+
+
+def _of_extensions(builtins: Builtins, view: View) -> Iterator[Row]:
     catalog = view.catalog
     here = view.info.database_id
     installed = {}
@@ -138,37 +143,35 @@ def pg_depend(builtins: Builtins, view: View) -> Iterator[Row]:
     for name, system_catalog, oid in _members(builtins):
         if name and EXTENSIONS[name].id in installed:
             yield _row((system_catalog, oid, 0), installed[EXTENSIONS[name].id], "e")
-    yield from _of_publications(catalog, here)
-    for found in (
-        *catalog.relations(here),
-        *catalog.types(here),
-        *catalog.functions(here),
-        *catalog.collations(here),
-        *catalog.search_objects(here),
-    ):
-        own = _located(catalog, Address(found.id))
-        yield _row(own, ("pg_namespace", found.schema_id, 0), "n")
-        yield from _implicit_dependencies(found, own)
-        if isinstance(found, TableDesc | TypeDesc) and view.postgres.names_not_null_constraints:
-            for oid, _, column in not_null_constraints(catalog, found):
-                yield _row(
-                    ("pg_constraint", oid, 0), (*own[:2], 0 if column is None else column.position + 1), "a"
-                )
-        for source, target, automatic in dict.fromkeys(edges_of(found)):
-            if source.part == "default" and not has_default(_column(found, source.key)):
-                continue
-            if target.object_id in installed:
-                yield _row(_located(catalog, source), installed[target.object_id], "e" if automatic else "n")
-            # The target may be an extension, or a constant's object in another database.
-            if target.object_id not in catalog.descriptors:
-                continue
-            is_identity = (
-                isinstance(found, SequenceDesc) and _column(catalog.by_id(target[0]), target.key).identity
-            )
-            is_internal = is_identity or (automatic and isinstance(found, TypeDesc))
+
+
+@each(Relation, TypeDesc, FunctionDesc, CollationDesc, SearchDesc)
+def _of_object(view: View, found: SchemaObject) -> Iterator[Row]:
+    catalog = view.catalog
+    own = _located(catalog, Address(found.id))
+    yield _row(own, ("pg_namespace", found.schema_id, 0), "n")
+    yield from _implicit_dependencies(found, own)
+    if isinstance(found, TableDesc | TypeDesc) and view.postgres.names_not_null_constraints:
+        for oid, _, column in not_null_constraints(catalog, found):
             yield _row(
-                _located(catalog, source), _located(catalog, target), "i" if is_internal else "na"[automatic]
+                ("pg_constraint", oid, 0), (*own[:2], 0 if column is None else column.position + 1), "a"
             )
+    for source, target, automatic in dict.fromkeys(edges_of(found)):
+        if source.part == "default" and not has_default(_column(found, source.key)):
+            continue
+        known = EXTENSIONS_BY_ID.get(target.object_id)
+        if known and (extension := catalog.extension(view.info.database_id, known.name)):
+            yield _row(_located(catalog, source), locate(extension), "e" if automatic else "n")
+        # The target may be an extension, or a constant's object in another database.
+        if target.object_id not in catalog.descriptors:
+            continue
+        is_identity = (
+            isinstance(found, SequenceDesc) and _column(catalog.by_id(target[0]), target.key).identity
+        )
+        is_internal = is_identity or (automatic and isinstance(found, TypeDesc))
+        yield _row(
+            _located(catalog, source), _located(catalog, target), "i" if is_internal else "na"[automatic]
+        )
 
 
 def _implicit_dependencies(owner: SchemaObject, own: Location) -> Iterator[Row]:
@@ -194,13 +197,13 @@ def _implicit_dependencies(owner: SchemaObject, own: Location) -> Iterator[Row]:
             yield _row(("pg_class", index.oid, 0), ("pg_constraint", index.oid, 0), "i")
 
 
-def _of_publications(catalog: Catalog, database_id: int) -> Iterator[Row]:
-    for publication in catalog.publications(database_id):
-        for source, target, automatic in dict.fromkeys(edges_of(publication)):
-            member = _located(catalog, source)
-            if automatic:
-                yield _row(member, locate(publication), "a")
-            yield _row(member, _located(catalog, target), "a" if automatic else "n")
+@each(PublicationDesc)
+def _of_publication(view: View, publication: PublicationDesc) -> Iterator[Row]:
+    for source, target, automatic in dict.fromkeys(edges_of(publication)):
+        member = _located(view.catalog, source)
+        if automatic:
+            yield _row(member, locate(publication), "a")
+        yield _row(member, _located(view.catalog, target), "a" if automatic else "n")
 
 
 def pg_shdepend(view: View) -> Iterator[Row]:

@@ -9,12 +9,14 @@ import re
 from collections.abc import Callable, Iterator
 from decimal import Decimal
 from functools import partial
-from typing import Any, Final, NoReturn
+from typing import Final, NoReturn
+
+from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.binder.printing import definition_sql, view_sql
+from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.acl.lists import MAINTAIN, item_text
 from txndb.sql.catalog.descriptors import (
     AclItem,
@@ -31,14 +33,18 @@ from txndb.sql.catalog.extensions import function_qualifier, type_prefix
 from txndb.sql.catalog.names import CatalogNames, by_oid, stored_type_name, type_is_visible
 from txndb.sql.catalog.parameters import SETTINGS, boolean
 from txndb.sql.catalog.part_oids import check_part
-from txndb.sql.catalog.readset import relations_of
 from txndb.sql.catalog.virtual import CatalogContext, session_of
 from txndb.sql.functions.definition import CatalogFunction, added
 from txndb.sql.functions.lookup import by_name_or_oid
 from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION, words
 from txndb.sql.system.builtin import Builtins, type_names
 from txndb.sql.system.extensions import available_extensions
-from txndb.sql.system.lookup import is_visible, require_column
+from txndb.sql.system.lookup import (
+    find_row,
+    is_visible,
+    namespace_name,
+    require_column,
+)
 from txndb.sql.system.objects import (
     BOUND_OF,
     DEFAULT_TABLESPACE,
@@ -46,16 +52,16 @@ from txndb.sql.system.objects import (
     check_definition,
     constraint_definition,
     default_text,
-    domain_checks,
     held_text,
     index_column,
     index_definition,
     not_null_constraints,
     not_null_definition,
+    view_text,
 )
 from txndb.sql.system.partitions import bound_definition
 from txndb.sql.system.publications import filter_text
-from txndb.sql.system.triggers import trigger_definition
+from txndb.sql.system.triggers import trigger_definition_by_oid
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
     ACLITEM,
@@ -88,10 +94,12 @@ from txndb.sql.types.core import (
     VOID,
     array_of,
     format_type,
+    type_owner,
 )
 from txndb.sql.types.encodings import ENCODINGS, character_bytes_max, find_encoding
 from txndb.sql.types.network import parse_inet
 from txndb.sql.types.numeric import decimals
+from txndb.sql.types.postgres_versions import POSTGRES_18
 from txndb.sql.types.text.strings import quote_ident
 
 _EPOCH_2000_US: Final = 946_684_800_000_000
@@ -100,37 +108,18 @@ Relation = tuple[str, str]
 """The schema and the name of a relation."""
 
 
-def _relation(context: CatalogContext, oid: int) -> Relation | None:
-    """Schema and name of a relation, index or system relation of the session's database."""
-    context.catalog.note((oid,))
-    return relations_by_oid(context).get(oid)
-
-
-def relations_by_oid(context: CatalogContext) -> dict[int, Relation]:
-    """Map oids to the schema and name of every relation, index and system relation of the session's database.
-
-    This does not record a dependency on the catalog. The caller must pass the oid that it looks up to `catalog.note`,
-    so that DDL on that relation is seen as a conflict.
-    """
-    catalog = context.catalog.tracking(None)
-    database_id = context.info.database_id
-    key = ("pgcatalog relations", database_id)
-    found: Any = catalog.derived.get(key)
-    if found is None:
-        names = {s.id: s.name for s in catalog.schemas(database_id)}
-        found = {t.oid: (t.schema, t.name) for t in context.virtual.tables(context.info.postgres)}
-        for table in catalog.tables(database_id):
-            schema = names.get(table.schema_id, "")
-            found[table.id] = (schema, table.name)
-            for index in table.named_indexes:
-                found[index.oid] = (schema, index.name)
-        for other in catalog.relations(database_id):
-            found[other.id] = (names.get(other.schema_id, ""), other.name)
-        for type_ in catalog.types(database_id):
-            if type_.composite:
-                found[type_.id] = (names.get(type_.schema_id, ""), type_.name)
-        catalog.derived[key] = found
-    return found  # type: ignore[no-any-return]
+def relation_by_oid(context: CatalogContext, oid: int) -> Relation | None:
+    """Return the schema and the name of a relation, index or system relation of the session's database."""
+    catalog = context.catalog
+    found = by_oid(context, oid)
+    if isinstance(found, TableDesc | ViewDesc | SequenceDesc) or (
+        isinstance(found, TypeDesc) and found.composite
+    ):
+        return catalog.descriptors[found.schema_id].name, found.name
+    if (indexed := catalog.index_by_id(oid)) and indexed[0].database_id == context.info.database_id:
+        return catalog.descriptors[indexed[0].schema_id].name, indexed[1].name
+    table = context.virtual.by_oid(oid, context.info.postgres)
+    return None if table is None else (table.schema, table.name)
 
 
 def table_is_visible(context: CatalogContext, oid: int) -> bool | None:
@@ -138,7 +127,7 @@ def table_is_visible(context: CatalogContext, oid: int) -> bool | None:
 
     Return None if no relation has this oid.
     """
-    found = _relation(context, oid)
+    found = relation_by_oid(context, oid)
     if found is None:
         return None
     schema, name = found
@@ -160,7 +149,7 @@ def _exists(context: CatalogContext, schema: str, name: str) -> bool:
 
 def relation_name(context: CatalogContext, oid: int) -> str | None:
     """A relation's name, qualified where the search path does not find it; None when there is none."""
-    found = _relation(context, oid)
+    found = relation_by_oid(context, oid)
     if found is None:
         return None
     name = quote_ident(found[1])
@@ -176,12 +165,12 @@ def _view_definition(context: CatalogContext, view: int | str, form: int | str =
     found = by_oid(context, CatalogNames(context).oid_of("regclass", str(view)))
     if not isinstance(found, TableDesc | ViewDesc) or not found.query:
         return None
-    return f" {view_sql(context, found, bool(pretty))};"
+    return view_text(context, found, bool(pretty))
 
 
 def _rule_definition(context: CatalogContext, oid: int | str, pretty: bool = False) -> str | None:
     """Implement pg_get_ruledef. The only rules are those of views, which have the same oids."""
-    relation = _relation(context, int(oid)) if re.fullmatch("[0-9]{1,10}", str(oid)) else None
+    relation = relation_by_oid(context, int(oid)) if re.fullmatch("[0-9]{1,10}", str(oid)) else None
     query = relation and _view_definition(context, oid, pretty)
     if not relation or not query:
         return None
@@ -190,7 +179,7 @@ def _rule_definition(context: CatalogContext, oid: int | str, pretty: bool = Fal
 
 
 def find_index(context: CatalogContext, oid: int) -> tuple[TableDesc, IndexDesc] | None:
-    found = _relation(context, oid)
+    found = relation_by_oid(context, oid)
     schema = context.catalog.schema(found[0], context.info.database_id) if found is not None else None
     if found is None or schema is None:
         return None
@@ -202,42 +191,27 @@ def _index_definition(context: CatalogContext, oid: int, column: int = 0, pretty
         return None
     table, index = found
     if column == 0:
-        schema = "" if pretty and table_is_visible(context, oid) else relations_by_oid(context)[oid][0]
+        schema = "" if pretty and table_is_visible(context, oid) else namespace_name(context, table.schema_id)
         return index_definition(context, table, index, schema, pretty)
     exists = 0 < column <= len(index.columns + index.include)
     return index_column(context, table, index, column - 1, pretty) if exists else ""
 
 
-def _tables_by_constraint(context: CatalogContext) -> dict[int, TableDesc]:
-    """The table of every constraint, by the constraint's oid."""
-    key = ("pgcatalog constraints", context.info.database_id)
-    context.catalog.note((relations_of(context.info.database_id),))
-    found: Any = context.catalog.derived.get(key)
-    if found is None:
-        found = {}
-        for table in context.catalog.tables(context.info.database_id):
-            oids = [index.oid for index in table.named_indexes if index is table.primary or index.constraint]
-            oids += [check_part(table, at).id for at in range(len(table.checks))]
-            oids += [oid for oid, _, _ in not_null_constraints(context.catalog, table)]
-            oids += [key.id for key in table.foreign_keys]
-            oids += [trigger.id for trigger in table.triggers if trigger.constraint]
-            found.update((oid, table) for oid in oids)
-        context.catalog.derived[key] = found
-    return found  # type: ignore[no-any-return]
-
-
 def _constraint(context: CatalogContext, oid: int, pretty: bool = False) -> str | None:
-    table = _tables_by_constraint(context).get(oid)
-    if table is not None:
-        return constraint_definition(context, table, oid, partial(relation_name, context), pretty)
-    for known, domain, check in domain_checks(context.catalog, context.info.database_id):
-        if known == oid:
-            return check_definition(context, domain, check, pretty)
-    for domain in context.catalog.types(context.info.database_id):
-        for known, constraint, column in not_null_constraints(context.catalog, domain):
-            if known == oid:
-                return not_null_definition(constraint, column)
-    return None
+    row = find_row(context, "pg_constraint", oid=oid)
+    if row is None and not context.info.postgres.names_not_null_constraints:
+        newer = replace(context, info=replace(context.info, postgres=POSTGRES_18))
+        row = find_row(newer, "pg_constraint", oid=oid)
+    owner = row and context.catalog.by_id(row["conrelid"] or type_owner(row["contypid"]))
+    if isinstance(owner, TableDesc):
+        return constraint_definition(context, owner, oid, partial(relation_name, context), pretty)
+    if not isinstance(owner, TypeDesc):
+        return None
+    for place, check in enumerate(owner.checks):
+        if check_part(owner, place).id == oid:
+            return check_definition(context, owner, check, pretty)
+    _, constraint, column = next(not_null_constraints(context.catalog, owner))
+    return not_null_definition(constraint, column)
 
 
 def _serial_sequence(context: CatalogContext, table_name: str, column_name: str) -> str | None:
@@ -250,8 +224,7 @@ def _serial_sequence(context: CatalogContext, table_name: str, column_name: str)
     sequence = context.catalog.by_id(column.sequence_id)
     if not isinstance(sequence, SequenceDesc) or column.has_parent_identity:
         return None
-    schema, name = relations_by_oid(context)[sequence.id]
-    return f"{quote_ident(schema)}.{quote_ident(name)}"
+    return f"{quote_ident(namespace_name(context, sequence.schema_id))}.{quote_ident(sequence.name)}"
 
 
 def _text_itself(env: EvalContext, expression: str, relation: int, pretty: bool = False) -> str | None:
@@ -465,7 +438,7 @@ def _described() -> Rows:
     yield f(
         "pg_get_viewdef", (ANY, ANY), TEXT, by_name_or_oid("pg_get_viewdef", _view_definition), optional=1
     )
-    yield f("pg_get_triggerdef", (OID, BOOL), TEXT, trigger_definition, optional=1)
+    yield f("pg_get_triggerdef", (OID, BOOL), TEXT, trigger_definition_by_oid, optional=1)
     yield f(
         "pg_get_ruledef", (ANY, BOOL), TEXT, by_name_or_oid("pg_get_ruledef", _rule_definition), optional=1
     )
@@ -495,7 +468,7 @@ def _format_type(context: CatalogContext, oid: int | None, typmod: int | None) -
 
 
 def _publishable(context: CatalogContext, oid: int) -> bool | None:
-    if _relation(context, oid) is None:
+    if relation_by_oid(context, oid) is None:
         return None
     return isinstance(by_oid(context, oid), TableDesc)
 

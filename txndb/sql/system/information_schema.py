@@ -8,13 +8,13 @@ Reference: ISO/IEC 9075-11.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from functools import lru_cache
 from typing import Final
 
 from txndb.primitives.datum import Datum
-from txndb.sql.binder.printing import definition_sql, view_sql
+from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.descriptors import (
     ArgumentDesc,
+    CheckDesc,
     ColumnDesc,
     SequenceDesc,
     TableDesc,
@@ -23,20 +23,24 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.inheritance import table_of, visible_columns
 from txndb.sql.catalog.names import collation_name
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.system import objects
 from txndb.sql.system.objects import (
     ACTION_NAMES,
     check_definition,
     collation_of,
     default_text,
+    has_default,
     key_kind,
     not_null_constraints,
     qualified_name,
     schema_name,
-    schemas,
+    view_text,
     yes,
 )
-from txndb.sql.system.relations import Relation, Row, View
+from txndb.sql.system.relations import Row, View
 from txndb.sql.system.routines import data_type_columns
+from txndb.sql.system.sections import Later, each, later, whole
 from txndb.sql.types.core import (
     BIT,
     BPCHAR,
@@ -59,17 +63,18 @@ from txndb.sql.types.typmods import character_length
 _BITS: Final = {21: 16, 23: 32, 20: 64, 700: 24, 701: 53}
 _CHARACTER_OCTETS_MAX: Final = 1 << 30
 _TEMPORAL: Final = frozenset((1082, 1083, 1114, 1184, 1186, 1266))
-_CACHED_DATABASES_MAX: Final = 16
 
 
-def info_schemata(view: View) -> Iterator[Row]:
-    for _, name, owner in schemas(view):
-        role = view.catalog.by_id(owner)
-        yield {
-            "catalog_name": view.info.database,
-            "schema_name": name,
-            "schema_owner": role.name if role is not None else None,
-        }
+def _schema_row(view: View, namespace: Row) -> Row:
+    role = view.catalog.by_id(namespace["nspowner"])
+    return {
+        "catalog_name": view.info.database,
+        "schema_name": namespace["nspname"],
+        "schema_owner": role.name if role is not None else None,
+    }
+
+
+info_schemata = objects.pg_namespace.mapped(_schema_row)
 
 
 def _table_names(database: str, schema: str, name: str) -> dict[str, Datum]:
@@ -81,32 +86,49 @@ def _table_row(view: View, schema: str, name: str, kind: str, insertable: str) -
     return _table_names(view.info.database, schema, name) | facts
 
 
-def info_tables(view: View) -> Iterator[Row]:
-    """List user relations, and the system's tables and views."""
+@whole
+def _system_tables(view: View) -> Iterator[Row]:
     for relation in view.relations:
         kind = "VIEW" if relation.kind == "v" else "BASE TABLE"
         yield _table_row(view, relation.schema, relation.name, kind, "NO")
-    for table in view.catalog.tables(view.info.database_id):
-        if not table.query:
-            kind = "LOCAL TEMPORARY" if view.catalog.is_temporary(table) else "BASE TABLE"
-            yield _table_row(view, schema_name(view, table.schema_id), table.name, kind, "YES")
-    for found in view.catalog.views(view.info.database_id):
-        yield _table_row(view, schema_name(view, found.schema_id), found.name, "VIEW", yes(found.writable))
 
 
-def info_views(view: View) -> Iterator[Row]:
+@each(TableDesc)
+def _stored_table(view: View, table: TableDesc) -> Iterator[Row]:
+    if not table.query:
+        kind = "LOCAL TEMPORARY" if view.catalog.is_temporary(table) else "BASE TABLE"
+        yield _table_row(view, schema_name(view, table.schema_id), table.name, kind, "YES")
+
+
+@each(ViewDesc)
+def _view_as_table(view: View, found: ViewDesc) -> Iterator[Row]:
+    yield _table_row(view, schema_name(view, found.schema_id), found.name, "VIEW", yes(found.writable))
+
+
+info_tables = _system_tables + _stored_table + _view_as_table
+"""The users' relations, and the system's tables and views."""
+
+
+@whole
+def _system_views(view: View) -> Iterator[Row]:
     for relation in view.relations:
         if relation.kind == "v":
             yield _table_names(view.info.database, relation.schema, relation.name) | _view_columns(
                 False, (), "none"
             )
-    for found in view.catalog.views(view.info.database_id):
-        instead = {event for t in found.triggers if t.timing == "INSTEAD" for event in t.events}
-        yield {
-            **qualified_name(view, "table", found),
-            **_view_columns(found.writable, instead, dict(found.options).get("check_option", "none")),
-            "view_definition": f" {view_sql(view.context, found)};",
-        }
+
+
+@each(ViewDesc)
+def _stored_view(view: View, found: ViewDesc) -> Iterator[Row]:
+    instead = {event for t in found.triggers if t.timing == "INSTEAD" for event in t.events}
+    yield {
+        **qualified_name(view, "table", found),
+        **_view_columns(found.writable, instead, dict(found.options).get("check_option", "none")),
+        "view_definition": later(view_text, found),
+    }
+
+
+info_views = _system_views + _stored_view
 
 
 def _view_columns(writable: object, instead: Collection[str], check_option: str) -> dict[str, Datum]:
@@ -185,18 +207,16 @@ def _column_row(
     }
 
 
-@lru_cache(maxsize=_CACHED_DATABASES_MAX)
-def _system_columns(relations: tuple[Relation, ...], database: str) -> list[Row]:
-    """List the columns of the system relations. There are thousands, and they never change."""
-    return [
-        {
-            **_column_row(database, relation.schema, relation.name, found.name, number, found.type_oid, -1),
-            "is_nullable": "NO" if found.not_null else "YES",
-            "is_updatable": "NO",
-        }
-        for relation in relations
-        for number, found in enumerate(relation.columns, 1)
-    ]
+@whole
+def _system_columns(view: View) -> Iterator[Row]:
+    for relation in view.relations:
+        place = view.info.database, relation.schema, relation.name
+        for number, found in enumerate(relation.columns, 1):
+            yield {
+                **_column_row(*place, found.name, number, found.type_oid, -1),
+                "is_nullable": "NO" if found.not_null else "YES",
+                "is_updatable": "NO",
+            }
 
 
 def _type_names(view: View, column: ColumnDesc) -> Row:
@@ -248,35 +268,44 @@ def is_nullable(view: View, column: ColumnDesc) -> str:
     )
 
 
+def _default(owner: TableDesc | ViewDesc, column: ColumnDesc) -> Later | None:
+    return later(default_text, owner, column) if has_default(column) else None
+
+
 def _stored_column(view: View, owner: TableDesc | ViewDesc, column: ColumnDesc) -> Row:
     place = view.info.database, schema_name(view, owner.schema_id), owner.name
     row = _column_row(*place, column.name, column.position + 1, column.type_oid, column.typmod)
     return {**row, **_type_names(view, column), "is_nullable": is_nullable(view, column)}
 
 
-def info_columns(view: View) -> Iterator[Row]:
-    yield from _system_columns(view.relations, view.info.database)
-    for found in view.catalog.views(view.info.database_id):
-        for column in found.columns:
-            yield {
-                **_stored_column(view, found, column),
-                **collation_columns(view, column),
-                "column_default": default_text(view.context, found, column),
-                "is_updatable": yes(column.position in found.writable),
-            }
-    for table in view.catalog.tables(view.info.database_id):
-        if table.query:  # the standard has no materialized views
-            continue
-        for column in visible_columns(table).values():
-            field = "column_default" if column.generated is None else "generation_expression"
-            yield {
-                **_stored_column(view, table, column),
-                field: default_text(view.context, table, column),
-                **_identity(view, column),
-                **collation_columns(view, column),
-                "is_generated": "NEVER" if column.generated is None else "ALWAYS",
-                "is_updatable": "YES",
-            }
+@each(ViewDesc)
+def _view_column_rows(view: View, found: ViewDesc) -> Iterator[Row]:
+    for column in found.columns:
+        yield {
+            **_stored_column(view, found, column),
+            **collation_columns(view, column),
+            "column_default": _default(found, column),
+            "is_updatable": yes(column.position in found.writable),
+        }
+
+
+@each(TableDesc)
+def _table_column_rows(view: View, table: TableDesc) -> Iterator[Row]:
+    if table.query:  # the standard has no materialized views
+        return
+    for column in visible_columns(table).values():
+        field = "column_default" if column.generated is None else "generation_expression"
+        yield {
+            **_stored_column(view, table, column),
+            field: _default(table, column),
+            **_identity(view, column),
+            **collation_columns(view, column),
+            "is_generated": "NEVER" if column.generated is None else "ALWAYS",
+            "is_updatable": "YES",
+        }
+
+
+info_columns = _system_columns + _view_column_rows + _table_column_rows
 
 
 def _constraint_row(view: View, table: TableDesc, name: str, on: TableDesc) -> Row:
@@ -305,41 +334,41 @@ def _not_nulls(view: View, owner: TableDesc | TypeDesc) -> Iterator[tuple[str, C
             yield f"{owner.schema_id}_{owner.id}_{column.position + 1}_not_null", column
 
 
-def info_table_constraints(view: View) -> Iterator[Row]:
-    for table in view.catalog.tables(view.info.database_id):
-        deferrals = {index.name: index.deferral for index in table.indexes}
-        deferrals.update({key.name: key.deferral for key in table.foreign_keys})
-        alike = [index.name for index in table.indexes if not index.nulls_distinct]
-        unenforced = [key.name for key in table.foreign_keys if not key.enforced]
-        unenforced += [check.name for check in table.checks if not check.enforced]
-        for name, kind, _ in _constraints(view, table):
-            deferral = deferrals.get(name, "")
-            yield {
-                **_constraint_row(view, table, name, table),
-                "constraint_type": kind,
-                "is_deferrable": yes(deferral),
-                "initially_deferred": "YES" if deferral == "d" else "NO",
-                "enforced": yes(name not in unenforced),
-                "nulls_distinct": None if kind != "UNIQUE" else "NO" if name in alike else "YES",
-            }
+@each(TableDesc)
+def info_table_constraints(view: View, table: TableDesc) -> Iterator[Row]:
+    deferrals = {index.name: index.deferral for index in table.indexes}
+    deferrals.update({key.name: key.deferral for key in table.foreign_keys})
+    alike = [index.name for index in table.indexes if not index.nulls_distinct]
+    unenforced = [key.name for key in table.foreign_keys if not key.enforced]
+    unenforced += [check.name for check in table.checks if not check.enforced]
+    for name, kind, _ in _constraints(view, table):
+        deferral = deferrals.get(name, "")
+        yield {
+            **_constraint_row(view, table, name, table),
+            "constraint_type": kind,
+            "is_deferrable": yes(deferral),
+            "initially_deferred": "YES" if deferral == "d" else "NO",
+            "enforced": yes(name not in unenforced),
+            "nulls_distinct": None if kind != "UNIQUE" else "NO" if name in alike else "YES",
+        }
 
 
-def info_referential_constraints(view: View) -> Iterator[Row]:
-    for table in view.catalog.tables(view.info.database_id):
-        for key in table.foreign_keys:
-            parent = table_of(view.catalog, key.table_id)
-            index = parent.referenced_index(key.referenced, key.has_period)
-            yield {
-                **qualified_name(view, "constraint", table, key.name),
-                **(
-                    qualified_name(view, "unique_constraint", parent, index.name)
-                    if index and index.constraint
-                    else {}
-                ),
-                "match_option": "FULL" if key.match == "f" else "NONE",
-                "update_rule": ACTION_NAMES[key.on_update],
-                "delete_rule": ACTION_NAMES[key.on_delete],
-            }
+@each(TableDesc)
+def info_referential_constraints(view: View, table: TableDesc) -> Iterator[Row]:
+    for key in table.foreign_keys:
+        parent = table_of(view.catalog, key.table_id)
+        index = parent.referenced_index(key.referenced, key.has_period)
+        yield {
+            **qualified_name(view, "constraint", table, key.name),
+            **(
+                qualified_name(view, "unique_constraint", parent, index.name)
+                if index and index.constraint
+                else {}
+            ),
+            "match_option": "FULL" if key.match == "f" else "NONE",
+            "update_rule": ACTION_NAMES[key.on_update],
+            "delete_rule": ACTION_NAMES[key.on_delete],
+        }
 
 
 def _places_in_key(view: View, table: TableDesc, name: str) -> list[int | None]:
@@ -353,86 +382,86 @@ def _places_in_key(view: View, table: TableDesc, name: str) -> list[int | None]:
     return []
 
 
-def info_check_constraints(view: View) -> Iterator[Row]:
-    """List the CHECK constraints of tables and domains, and NOT NULL."""
-    here = view.info.database_id
-    owners: list[TableDesc | TypeDesc] = [*view.catalog.tables(here), *view.catalog.types(here)]
-    for table in owners:
-        for check in table.checks:
-            if view.postgres.has_catalog_of_18:
-                clause = definition_sql(view.context, check.expression, table)
-            else:
-                clause = check_definition(view.context, table, check, False).removeprefix("CHECK ")
-            yield {**qualified_name(view, "constraint", table, check.name), "check_clause": clause}
-        for name, column in _not_nulls(view, table):
-            clause = f"{'VALUE' if column is None else column.name} IS NOT NULL"
-            yield {**qualified_name(view, "constraint", table, name), "check_clause": clause}
+def _older_check_clause(context: CatalogContext, check: CheckDesc, owner: TableDesc | TypeDesc) -> str:
+    return check_definition(context, owner, check, False).removeprefix("CHECK ")
 
 
-def info_key_column_usage(view: View) -> Iterator[Row]:
+@each(TableDesc, TypeDesc)
+def info_check_constraints(view: View, owner: TableDesc | TypeDesc) -> Iterator[Row]:
+    """List the CHECK constraints of a table or a domain, and NOT NULL."""
+    for check in owner.checks:
+        if view.postgres.has_catalog_of_18:
+            text = later(definition_sql, check.expression, owner)
+        else:
+            text = later(_older_check_clause, check, owner)
+        yield {**qualified_name(view, "constraint", owner, check.name), "check_clause": text}
+    for name, column in _not_nulls(view, owner):
+        clause = f"{'VALUE' if column is None else column.name} IS NOT NULL"
+        yield {**qualified_name(view, "constraint", owner, name), "check_clause": clause}
+
+
+@each(TableDesc)
+def info_key_column_usage(view: View, table: TableDesc) -> Iterator[Row]:
     """List columns of PRIMARY KEY, UNIQUE and FOREIGN KEY constraints."""
-    for table in view.catalog.tables(view.info.database_id):
-        for name, kind, numbers in _constraints(view, table):
-            if kind != "CHECK":
-                places = _places_in_key(view, table, name) if kind == "FOREIGN KEY" else [None] * len(numbers)
-                for at, number in enumerate(numbers, 1):
-                    yield {
-                        **_constraint_row(view, table, name, table),
-                        "column_name": table.column_at(number - 1).name,
-                        "ordinal_position": at,
-                        "position_in_unique_constraint": places[at - 1],
-                    }
-
-
-def info_constraint_column_usage(view: View) -> Iterator[Row]:
-    """List the columns that each key or CHECK constraint uses. For a foreign key, these are the referenced columns."""
-    for table in view.catalog.tables(view.info.database_id):
-        for name, kind, numbers in _constraints(view, table):
-            if kind == "FOREIGN KEY" or (
-                kind == "CHECK"
-                and name.endswith("_not_null")
-                and not view.postgres.names_not_null_constraints
-            ):
-                continue
-            for number in numbers:
-                column = table.column_at(number - 1).name
-                yield {**_constraint_row(view, table, name, table), "column_name": column}
-        for key in table.foreign_keys:
-            parent = table_of(view.catalog, key.table_id)
-            for position in key.referenced:
+    for name, kind, numbers in _constraints(view, table):
+        if kind != "CHECK":
+            places = _places_in_key(view, table, name) if kind == "FOREIGN KEY" else [None] * len(numbers)
+            for at, number in enumerate(numbers, 1):
                 yield {
-                    **_constraint_row(view, table, key.name, parent),
-                    "column_name": parent.column_at(position).name,
+                    **_constraint_row(view, table, name, table),
+                    "column_name": table.column_at(number - 1).name,
+                    "ordinal_position": at,
+                    "position_in_unique_constraint": places[at - 1],
                 }
 
 
-def info_constraint_table_usage(view: View) -> Iterator[Row]:
-    """List the table of each primary key and unique constraint, and the referenced table of each foreign key."""
-    for table in view.catalog.tables(view.info.database_id):
-        for name, kind, _ in _constraints(view, table):
-            if kind not in ("CHECK", "FOREIGN KEY"):
-                yield _constraint_row(view, table, name, table)
-        for key in table.foreign_keys:
-            parent = table_of(view.catalog, key.table_id)
-            yield _constraint_row(view, table, key.name, parent)
-
-
-def info_sequences(view: View) -> Iterator[Row]:
-    for sequence in view.catalog.sequences(view.info.database_id):
-        if _is_identity(view, sequence):
+@each(TableDesc)
+def info_constraint_column_usage(view: View, table: TableDesc) -> Iterator[Row]:
+    """List the columns that each key or CHECK constraint uses. For a foreign key, these are the referenced columns."""
+    for name, kind, numbers in _constraints(view, table):
+        if kind == "FOREIGN KEY" or (
+            kind == "CHECK" and name.endswith("_not_null") and not view.postgres.names_not_null_constraints
+        ):
             continue
-        yield {
-            **qualified_name(view, "sequence", sequence),
-            "data_type": str(type_by_oid(sequence.type_oid)),
-            "numeric_precision": _BITS[sequence.type_oid],
-            "numeric_precision_radix": 2,
-            "numeric_scale": 0,
-            "start_value": str(sequence.start),
-            "minimum_value": str(sequence.lowest),
-            "maximum_value": str(sequence.max_value),
-            "increment": str(sequence.increment),
-            "cycle_option": yes(sequence.cycle),
-        }
+        for number in numbers:
+            column = table.column_at(number - 1).name
+            yield {**_constraint_row(view, table, name, table), "column_name": column}
+    for key in table.foreign_keys:
+        parent = table_of(view.catalog, key.table_id)
+        for position in key.referenced:
+            yield {
+                **_constraint_row(view, table, key.name, parent),
+                "column_name": parent.column_at(position).name,
+            }
+
+
+@each(TableDesc)
+def info_constraint_table_usage(view: View, table: TableDesc) -> Iterator[Row]:
+    """List the table of each primary key and unique constraint, and the referenced table of each foreign key."""
+    for name, kind, _ in _constraints(view, table):
+        if kind not in ("CHECK", "FOREIGN KEY"):
+            yield _constraint_row(view, table, name, table)
+    for key in table.foreign_keys:
+        parent = table_of(view.catalog, key.table_id)
+        yield _constraint_row(view, table, key.name, parent)
+
+
+@each(SequenceDesc)
+def info_sequences(view: View, sequence: SequenceDesc) -> Iterator[Row]:
+    if _is_identity(view, sequence):
+        return
+    yield {
+        **qualified_name(view, "sequence", sequence),
+        "data_type": str(type_by_oid(sequence.type_oid)),
+        "numeric_precision": _BITS[sequence.type_oid],
+        "numeric_precision_radix": 2,
+        "numeric_scale": 0,
+        "start_value": str(sequence.start),
+        "minimum_value": str(sequence.lowest),
+        "maximum_value": str(sequence.max_value),
+        "increment": str(sequence.increment),
+        "cycle_option": yes(sequence.cycle),
+    }
 
 
 def info_information_schema_catalog_name(view: View) -> Iterator[Row]:

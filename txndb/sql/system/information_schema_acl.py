@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Final
 
@@ -12,6 +12,7 @@ from txndb.sql.catalog.descriptors import (
     PUBLIC,
     Acl,
     AclItem,
+    CollationDesc,
     DatabaseDesc,
     FunctionDesc,
     SequenceDesc,
@@ -22,84 +23,71 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.system.objects import qualified_name, specific_name, yes
 from txndb.sql.system.relations import Maker, Row, View
 from txndb.sql.system.roles import all_roles
+from txndb.sql.system.sections import Sections, each, shown_if
 
 
-def _granted(view: View, owner_id: int, acl: Acl, letters: str, to_public: bool) -> Iterator[dict[str, str]]:
-    """Yield the grants by or to the current user and, with `to_public`, the grants to PUBLIC."""
-    may = view.info.acl_checker(view.catalog)
+def _concerns(may: AclChecker, item: AclItem, to_public: bool) -> bool:
+    """Return whether a grant is by or to the current user or, with `to_public`, to PUBLIC."""
+    return may.acts_for(item.grantor_id) or (
+        to_public if item.grantee_id == PUBLIC else may.acts_for(item.grantee_id)
+    )
+
+
+def _granted(view: View, owner_id: int, acl: Acl, letters: str, to_public: bool, place: Row) -> Iterator[Row]:
+    """Yield `place` with each of these privileges in an ACL, for the roles that the grant concerns."""
     for item in acl:
-        public = item.grantee_id == PUBLIC
-        if may.acts_for(item.grantor_id) or (to_public if public else may.acts_for(item.grantee_id)):
-            owns = may.of(item.grantee_id).acts_for(owner_id)
-            for letter in filter(letters.__contains__, item.privileges):
-                yield {
-                    "grantor": role_name(view.catalog, item.grantor_id),
-                    "grantee": "PUBLIC" if public else role_name(view.catalog, item.grantee_id),
-                    "privilege_type": WORDS[letter],
-                    "is_grantable": yes(owns or letter in item.options),
-                }
+        owns = AclChecker(view.catalog, view.info.database_id, item.grantee_id).acts_for(owner_id)
+        for letter in filter(letters.__contains__, item.privileges):
+            row = {
+                "grantor": role_name(view.catalog, item.grantor_id),
+                "grantee": "PUBLIC"
+                if item.grantee_id == PUBLIC
+                else role_name(view.catalog, item.grantee_id),
+                "privilege_type": WORDS[letter],
+                "is_grantable": yes(owns or letter in item.options),
+            }
+            yield shown_if({**row, **place}, _concerns, item, to_public)
 
 
-def _tables(view: View) -> list[TableDesc | ViewDesc]:
-    here = view.info.database_id
-    return [*(table for table in view.catalog.tables(here) if not table.query), *view.catalog.views(here)]
+def _on_table(to_public: bool, view: View, found: TableDesc | ViewDesc) -> Iterator[Row]:
+    if isinstance(found, ViewDesc) or not found.query:
+        place = qualified_name(view, "table", found)
+        for row in _granted(view, found.owner_id, acl_of(found), ALL["table"], to_public, place):
+            yield {**row, "with_hierarchy": yes(row["privilege_type"] == "SELECT")}
 
 
-def _on_tables(to_public: bool, view: View) -> Iterator[Row]:
-    for found in _tables(view):
-        for row in _granted(view, found.owner_id, acl_of(found), ALL["table"], to_public):
-            yield (
-                row
-                | qualified_name(view, "table", found)
-                | {"with_hierarchy": yes(row["privilege_type"] == "SELECT")}
-            )
+def _on_columns(to_public: bool, view: View, found: TableDesc | ViewDesc) -> Iterator[Row]:
+    for column in found.columns if isinstance(found, ViewDesc) or not found.query else ():
+        if not column.hidden:
+            place = qualified_name(view, "table", found) | {"column_name": column.name}
+            acl = merged(acl_of(found) + column.acl)
+            yield from _granted(view, found.owner_id, acl, ALL["column"], to_public, place)
 
 
-def _on_columns(to_public: bool, view: View) -> Iterator[Row]:
-    for found in _tables(view):
-        for column in [one for one in found.columns if not one.hidden]:
-            for row in _granted(
-                view, found.owner_id, merged(acl_of(found) + column.acl), ALL["column"], to_public
-            ):
-                yield row | qualified_name(view, "table", found) | {"column_name": column.name}
+def _on_routine(to_public: bool, view: View, found: FunctionDesc) -> Iterator[Row]:
+    place = qualified_name(view, "routine", found) | specific_name(view, "specific", found)
+    return _granted(view, found.owner_id, acl_of(found), ALL["function"], to_public, place)
 
 
-def _on_routines(to_public: bool, view: View) -> Iterator[Row]:
-    for found in view.catalog.functions(view.info.database_id):
-        place = qualified_name(view, "routine", found) | specific_name(view, "specific", found)
-        for row in _granted(view, found.owner_id, acl_of(found), ALL["function"], to_public):
-            yield row | place
+def _on_type(to_public: bool, view: View, found: TableDesc | ViewDesc | TypeDesc) -> Iterator[Row]:
+    """List the privileges on a composite type, or on the row type of a relation, which has the default ones."""
+    if not isinstance(found, TypeDesc) or found.composite:
+        acl = acl_of(found) if isinstance(found, TypeDesc) else first_acl("type", found.owner_id)
+        place = qualified_name(view, "udt", found) | {"privilege_type": "TYPE USAGE"}
+        yield from _granted(view, found.owner_id, acl, USAGE, to_public, place)
 
 
-def _on_types(to_public: bool, view: View) -> Iterator[Row]:
-    """List the privileges on composite types and on the row types of relations, which have the default ones."""
-    here = view.info.database_id
-    types: list[TableDesc | ViewDesc | TypeDesc] = [
-        *view.catalog.tables(here),
-        *view.catalog.views(here),
-        *(one for one in view.catalog.types(here) if one.composite),
-    ]
-    for type_ in types:
-        acl = acl_of(type_) if isinstance(type_, TypeDesc) else first_acl("type", type_.owner_id)
-        for row in _granted(view, type_.owner_id, acl, USAGE, to_public):
-            yield row | qualified_name(view, "udt", type_) | {"privilege_type": "TYPE USAGE"}
-
-
-def _of_usage(to_public: bool, view: View) -> Iterator[Row]:
+def _of_usage(to_public: bool, view: View, found: SequenceDesc | TypeDesc | CollationDesc) -> Iterable[Row]:
     """List the USAGE privileges. As in PostgreSQL, a sequence has none until its privileges have been changed."""
-    here = view.info.database_id
-    objects: list[SequenceDesc | TypeDesc] = [
-        *(one for one in view.catalog.sequences(here) if one.acl is not None),
-        *(one for one in view.catalog.types(here) if one.base_oid),
-    ]
-    for found in objects:
-        kind = "DOMAIN" if isinstance(found, TypeDesc) else "SEQUENCE"
-        for row in _granted(view, found.owner_id, acl_of(found), USAGE, to_public):
-            yield row | qualified_name(view, "object", found) | {"object_type": kind}
-    for collation in view.catalog.collations(here):
-        acl = (AclItem(PUBLIC, collation.owner_id, USAGE),)
-        for row in _granted(view, collation.owner_id, acl, USAGE, to_public):
-            yield row | qualified_name(view, "object", collation) | {"object_type": "COLLATION"}
+    acl: Acl
+    if isinstance(found, CollationDesc):
+        kind, acl = "COLLATION", (AclItem(PUBLIC, found.owner_id, USAGE),)
+    elif isinstance(found, TypeDesc):
+        kind, acl = "DOMAIN", acl_of(found) if found.base_oid else ()
+    else:
+        kind, acl = "SEQUENCE", found.acl or ()
+    place = qualified_name(view, "object", found) | {"object_type": kind}
+    return _granted(view, found.owner_id, acl, USAGE, to_public, place)
 
 
 def _enabled_roles(view: View) -> Iterator[Row]:
@@ -123,16 +111,23 @@ def _applicable_roles(only_admin: bool, view: View) -> Iterator[Row]:
                 }
 
 
-_BY_KIND: Final = {
-    "table": _on_tables,
-    "column": _on_columns,
-    "routine": _on_routines,
-    "udt": _on_types,
-    "usage": _of_usage,
+_BY_KIND: Final[dict[str, tuple[Callable[..., Iterable[Row]], tuple[type, ...]]]] = {
+    "table": (_on_table, (TableDesc, ViewDesc)),
+    "column": (_on_columns, (TableDesc, ViewDesc)),
+    "routine": (_on_routine, (FunctionDesc,)),
+    "udt": (_on_type, (TableDesc, ViewDesc, TypeDesc)),
+    "usage": (_of_usage, (SequenceDesc, TypeDesc, CollationDesc)),
 }
+
+
+def _grants(kind: str, *, to_public: bool) -> Sections:
+    make, classes = _BY_KIND[kind]
+    return each(*classes)(partial(make, to_public))
+
+
 MAKERS: Final[dict[str, Maker]] = {
-    **{f"{kind}_privileges": partial(make, True) for kind, make in _BY_KIND.items()},
-    **{f"role_{kind}_grants": partial(make, False) for kind, make in _BY_KIND.items()},
+    **{f"{kind}_privileges": _grants(kind, to_public=True) for kind in _BY_KIND},
+    **{f"role_{kind}_grants": _grants(kind, to_public=False) for kind in _BY_KIND},
     "enabled_roles": _enabled_roles,
     "applicable_roles": partial(_applicable_roles, False),
     "administrable_role_authorizations": partial(_applicable_roles, True),
@@ -156,21 +151,17 @@ def _subject(view: View, row: Row) -> Owned | None:
     return catalog.schema(row["schema_name"], here) if "schema_name" in row else None
 
 
-def _is_shown(view: View, may: AclChecker, row: Row) -> bool:
-    found = _subject(view, row)
-    if found is None or may.owns(found) or may.privileges(found):
-        return True
-    return any(
-        may.given(one.acl)
-        for one in getattr(found, "columns", ())
-        if row.get("column_name", one.name) == one.name
+def has_access(may: AclChecker, found: Owned) -> bool:
+    return may.owns(found) or bool(may.privileges(found))
+
+
+def _is_shown(may: AclChecker, found: Owned, column_name: str | None) -> bool:
+    return has_access(may, found) or any(
+        may.given(one.acl) for one in getattr(found, "columns", ()) if column_name in (None, one.name)
     )
 
 
-def accessible(make: Maker, view: View) -> Iterable[Row]:
-    """Produce the rows of an information_schema view with `make`, and keep those that the current user may see.
-
-    The user may see rows about the objects that it owns or has any privilege on. A superuser sees all rows.
-    """
-    may = view.info.acl_checker(view.catalog)
-    return make(view) if may.superuser else [row for row in make(view) if _is_shown(view, may, row)]
+def if_accessible(view: View, row: Row) -> Row:
+    """Restrict a row of information_schema to the roles that own its object or have any privilege on it."""
+    found = _subject(view, row)
+    return row if found is None else shown_if(row, _is_shown, found, row.get("column_name"))

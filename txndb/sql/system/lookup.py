@@ -1,45 +1,60 @@
-"""Finds rows of the system catalog by oid, for the functions that take any kind of object."""
+"""Finds rows of the system catalog by key, for the functions that take any kind of object."""
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.catalog.descriptors import PG_CATALOG_OID
-from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID
-from txndb.sql.catalog.virtual import CatalogContext
-from txndb.sql.system.relations import Row
+from txndb.sql.bridge import is_bridged, uninterruptible
+from txndb.sql.catalog.descriptors import PG_CATALOG_OID, TableDesc
+from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, by_oid
+from txndb.sql.catalog.virtual import CatalogContext, RowRequest
+from txndb.sql.system.relations import Row, no_rows
 
 _SYSTEM_COLUMNS: Final = ("tableoid", "ctid", "xmin", "xmax", "cmin", "cmax")
 
 
-def rows_by(context: CatalogContext, relation: str, *key: str) -> dict[Datum, Row]:
-    """Return the rows of a pg_catalog relation, indexed by the columns `key`, or by oid if none are given.
+def find_rows(context: CatalogContext, relation: str, **key: Datum) -> list[Row]:
+    """Return the rows of a pg_catalog relation that have these values. Sizes and printed SQL are left out of them."""
+    table = context.virtual.find("pg_catalog", relation, context.info.postgres)
+    assert table is not None
+    if table.scan is None:
+        assert table.rows is no_rows
+        return []
+    names = [column.name for column in table.columns]
+    request = RowRequest({names.index(name): (value,) for name, value in key.items()}, ())
+    read: partial[list[Any]] = partial(list, table.scan(context.catalog, context.info, request))
+    batches = uninterruptible(read) if is_bridged() else read()  # See `virtual.untracked`.
+    return [dict(zip(names, row, strict=True)) for batch in batches for row in batch]
 
-    The result is cached with the catalog version, so callers must not use columns whose values depend on anything else,
-    such as session settings.
-    """
-    cache_key = ("pgcatalog rows", context.info.database_id, context.info.postgres.major, relation, key)
-    found: Any = context.catalog.derived.get(cache_key)
-    if found is None:
-        table = context.virtual.find("pg_catalog", relation, context.info.postgres)
-        assert table is not None
-        names = [column.name for column in table.columns]
-        rows = (dict(zip(names, row, strict=True)) for row in table.rows(context.catalog, context.info))
-        found = {tuple(row[name] for name in key) if key else row["oid"]: row for row in rows}
-        context.catalog.derived[cache_key] = found
-    return found  # type: ignore[no-any-return]
+
+def find_row(context: CatalogContext, relation: str, **key: Datum) -> Row | None:
+    """Return the last row of `find_rows`, or None."""
+    rows = find_rows(context, relation, **key)
+    return rows[-1] if rows else None
+
+
+def must_find_row(context: CatalogContext, relation: str, oid: int) -> Row:
+    return find_rows(context, relation, oid=oid)[-1]
+
+
+def table_having(context: CatalogContext, oid: int) -> TableDesc | None:
+    """Return the table of the session's database that has this oid, or whose index has it."""
+    indexed = context.catalog.index_by_id(oid)
+    table = by_oid(context, indexed[0].id if indexed else oid)
+    return table if isinstance(table, TableDesc) else None
 
 
 def require_column(context: CatalogContext, oid: int, name: str) -> None:
     """Raise 42703 unless a relation of any kind, such as a view or an index, has this column or system column."""
     context.catalog.note((oid,))
-    relation = rows_by(context, "pg_class").get(oid, {})
+    relation = find_row(context, "pg_class", oid=oid) or {}
     if name in _SYSTEM_COLUMNS and relation.get("relkind") in ("r", "p", "m", "S"):
         return
-    attribute = rows_by(context, "pg_attribute", "attrelid", "attname").get((oid, name))
+    attribute = find_row(context, "pg_attribute", attrelid=oid, attname=name)
     if attribute is None or attribute["attisdropped"]:
         raise sql_error(
             SqlState.UNDEFINED_COLUMN,
@@ -64,15 +79,15 @@ def is_visible(relation: str, prefix: str, context: CatalogContext, oid: int) ->
     `relation` is the object's system catalog, and `prefix` is the prefix of that catalog's column names, such as "opr"
     for pg_operator.
     """
-    row = rows_by(context, relation).get(oid)
+    row = find_row(context, relation, oid=oid)
     if row is None:
         return None
     others = {"opr": ("oprleft", "oprright"), "opc": ("opcmethod",), "opf": ("opfmethod",)}.get(prefix, ())
-    key = (f"{prefix}name", *others)
-    namesakes = rows_by(context, relation, f"{prefix}namespace", *key)
+    namesakes = find_rows(context, relation, **{column: row[column] for column in (f"{prefix}name", *others)})
+    schema_ids = {one[f"{prefix}namespace"] for one in namesakes}
     for name in full_path(context):
         schema = context.catalog.schema(name, context.info.database_id)
         schema_id = PG_CATALOG_OID if name == "pg_catalog" else schema and schema.id
-        if (schema_id, *(row[column] for column in key)) in namesakes:
+        if schema_id in schema_ids:
             return bool(schema_id == row[f"{prefix}namespace"])
     return False

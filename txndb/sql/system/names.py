@@ -11,7 +11,7 @@ from txndb.sql.catalog.signatures import qualified, signature_of
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.system.builtin import Builtins, Function, type_names
 from txndb.sql.system.functions import relation_name
-from txndb.sql.system.lookup import is_visible, namespace_name, rows_by
+from txndb.sql.system.lookup import find_row, find_rows, is_visible, namespace_name
 from txndb.sql.types.text.strings import quote_ident
 
 
@@ -88,10 +88,9 @@ def _operator_oid(context: CatalogContext, text: str, *, typed: bool) -> int:
     ]
     *schema, symbol = split_name(name)
     found = [
-        oid
-        for oid, row in rows_by(context, "pg_operator").items()
-        if row["oprname"] == symbol
-        and args in ([], [row["oprleft"], row["oprright"]])
+        row["oid"]
+        for row in find_rows(context, "pg_operator", oprname=symbol)
+        if args in ([], [row["oprleft"], row["oprright"]])
         and schema in ([], [namespace_name(context, row["oprnamespace"])])
     ]
     if not found:
@@ -102,11 +101,10 @@ def _operator_oid(context: CatalogContext, text: str, *, typed: bool) -> int:
 
 
 def _operator_name(context: CatalogContext, oid: int, *, typed: bool) -> str | None:
-    operators = rows_by(context, "pg_operator")
-    if (row := operators.get(oid)) is None:
+    if (row := find_row(context, "pg_operator", oid=oid)) is None:
         return None
     name = row["oprname"]
-    is_ambiguous = not typed and sum(one["oprname"] == name for one in operators.values()) > 1
+    is_ambiguous = not typed and len(find_rows(context, "pg_operator", oprname=name)) > 1
     if is_ambiguous or not is_visible("pg_operator", "opr", context, oid):
         name = f"{quote_ident(namespace_name(context, row['oprnamespace']))}.{name}"
     types = (

@@ -16,7 +16,14 @@ from txndb.primitives.datum import Datum
 from txndb.sql.catalog.names import CatalogNames
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction, added
-from txndb.sql.system.lookup import full_path, is_visible, namespace_name, rows_by
+from txndb.sql.system.lookup import (
+    find_row,
+    find_rows,
+    full_path,
+    is_visible,
+    must_find_row,
+    namespace_name,
+)
 from txndb.sql.system.relations import Row, catalog_oid, read_relations
 from txndb.sql.types.core import (
     ACLITEM,
@@ -74,7 +81,7 @@ def _shown(context: CatalogContext, kind: str, oid: int) -> str:
 
 def _qualified_type(context: CatalogContext, oid: int) -> str:
     """Return a type's schema-qualified name, or its plain SQL spelling if it has one, such as `integer`."""
-    if (row := rows_by(context, "pg_type").get(oid)) is None:
+    if (row := find_row(context, "pg_type", oid=oid)) is None:
         raise sql_error(SqlState.UNDEFINED_OBJECT, f"type with OID {oid} does not exist")
     if row["typelem"] and not row["typarray"]:
         return _qualified_type(context, row["typelem"]) + "[]"
@@ -96,11 +103,11 @@ def _relation(context: CatalogContext, row: Row) -> Identity:
 
 
 def _relation_at(context: CatalogContext, oid: int) -> Identity:
-    return _relation(context, rows_by(context, "pg_class")[oid])
+    return _relation(context, must_find_row(context, "pg_class", oid))
 
 
 def _column(context: CatalogContext, oid: int, number: int) -> Identity | None:
-    row = rows_by(context, "pg_attribute", "attrelid", "attnum").get((oid, number))
+    row = find_row(context, "pg_attribute", attrelid=oid, attnum=number)
     if row is None or row["attisdropped"]:
         return None
     owner = _relation_at(context, oid)
@@ -187,14 +194,14 @@ def _in_schema(kind: str, relation: str, prefix: str, context: CatalogContext, r
     shown = _dotted(*names[bool(is_visible(relation, prefix, context, row["oid"])) :])
     if f"{prefix}method" not in row:
         return Identity(kind, f"{kind} {shown}", _dotted(*names), names, [], *names)
-    method = rows_by(context, "pg_am")[row[f"{prefix}method"]]["amname"]
+    method = must_find_row(context, "pg_am", row[f"{prefix}method"])["amname"]
     description = f"{kind} {shown} for access method {method}"
     identity = f"{_dotted(*names)} USING {method}"
     return Identity(kind, description, identity, [method, *names], [], *names)
 
 
 def _default_acl(context: CatalogContext, row: Row) -> Identity:
-    role = rows_by(context, "pg_roles")[row["defaclrole"]]["rolname"]
+    role = must_find_row(context, "pg_roles", row["defaclrole"])["rolname"]
     objects = _DEFAULT_ACL_KINDS[row["defaclobjtype"]]
     schemas = [namespace_name(context, row["defaclnamespace"])] if row["defaclnamespace"] else []
     description = (
@@ -207,13 +214,15 @@ def _default_acl(context: CatalogContext, row: Row) -> Identity:
 
 
 def _membership(context: CatalogContext, row: Row) -> Identity:
-    member, role = (rows_by(context, "pg_roles")[row[column]]["rolname"] for column in ("member", "roleid"))
+    member, role = (
+        must_find_row(context, "pg_roles", row[column])["rolname"] for column in ("member", "roleid")
+    )
     description = f"membership of role {member} in role {role}"
     return Identity("role membership", description, description, [], [])
 
 
 def _in_publication(context: CatalogContext, kind: str, member: Identity, publication_oid: int) -> Identity:
-    name = rows_by(context, "pg_publication")[publication_oid]["pubname"]
+    name = must_find_row(context, "pg_publication", publication_oid)["pubname"]
     description = f"publication of {member.description} in publication {name}"
     return Identity(kind, description, f"{member.identity} in publication {name}", member.names, [name])
 
@@ -225,7 +234,7 @@ def _published_table(context: CatalogContext, row: Row) -> Identity:
 
 
 def _published_schema(context: CatalogContext, row: Row) -> Identity:
-    schema = _global("schema", "nspname", context, rows_by(context, "pg_namespace")[row["pnnspid"]])
+    schema = _global("schema", "nspname", context, must_find_row(context, "pg_namespace", row["pnnspid"]))
     return _in_publication(context, "publication namespace", schema, row["pnpubid"])
 
 
@@ -305,11 +314,11 @@ def _unsupported(relation: str) -> SqlError:
     return sql_error(SqlState.FEATURE_NOT_SUPPORTED, f"objects of {relation} are not supported")
 
 
-def _rows(context: CatalogContext, relation: str) -> dict[int, Row]:
+def _rows(context: CatalogContext, relation: str, **key: int) -> dict[int, Row]:
     if relation == "pg_auth_members" and not context.info.postgres.tracks_membership_grantors:
         # Its rows have no oids.
         raise _unsupported(relation)
-    return rows_by(context, relation.replace("pg_authid", "pg_roles"))
+    return {row["oid"]: row for row in find_rows(context, relation.replace("pg_authid", "pg_roles"), **key)}
 
 
 def _identify(context: CatalogContext, class_oid: int, oid: int, number: int) -> Identity | str:
@@ -323,7 +332,7 @@ def _identify(context: CatalogContext, class_oid: int, oid: int, number: int) ->
     if relation not in _CATALOGS:
         raise _unsupported(relation)
     identify, types = _CATALOGS[relation]
-    row = _rows(context, relation).get(oid)
+    row = _rows(context, relation, oid=oid).get(oid)
     if row is not None and number and relation == "pg_class":
         return _column(context, oid, number) or f"{identify(context, row).type} column"
     return types[0] if row is None else identify(context, row)
@@ -335,8 +344,8 @@ def _acl(context: CatalogContext, class_oid: int, oid: int, number: int) -> Datu
     if relation is None:
         return None
     if relation == "pg_class" and number:
-        return rows_by(context, "pg_attribute", "attrelid", "attnum").get((oid, number), {}).get("attacl")
-    return rows_by(context, relation).get(oid, {}).get(_ACL_COLUMNS[relation])
+        return (find_row(context, "pg_attribute", attrelid=oid, attnum=number) or {}).get("attacl")
+    return (find_row(context, relation, oid=oid) or {}).get(_ACL_COLUMNS[relation])
 
 
 def _description(context: CatalogContext, class_oid: int, oid: int, number: int) -> str | None:
@@ -367,7 +376,7 @@ def _address(
         )
     if kind == "table column" and len(names) > 1:
         class_oid, oid, _ = _address(context, "table", names[:-1], [])
-        row = rows_by(context, "pg_attribute", "attrelid", "attname").get((oid, names[-1]))
+        row = find_row(context, "pg_attribute", attrelid=oid, attname=names[-1])
         if row is None:
             raise sql_error(
                 SqlState.UNDEFINED_COLUMN, f'column "{names[-1]}" of relation "{names[-2]}" does not exist'

@@ -13,7 +13,7 @@ from typing import Final
 from txndb.errors import SqlError
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.definitions.restorer import Restorer
-from txndb.sql.binder.printing import SqlRestorer, definition_sql
+from txndb.sql.binder.printing import SqlRestorer, definition_sql, view_sql
 from txndb.sql.binder.scalar.collations import recorded_collation
 from txndb.sql.catalog.acl.checker import as_in
 from txndb.sql.catalog.acl.lists import acl_of
@@ -65,6 +65,7 @@ from txndb.sql.system.builtin import btree_class, operator_oid, type_facts
 from txndb.sql.system.relations import FIRST_SYSTEM_ROW_TYPE, Row, View, handle
 from txndb.sql.system.relations import Relation as SystemRelation
 from txndb.sql.system.roles import acl_texts
+from txndb.sql.system.sections import each, whole
 from txndb.sql.types.core import INT4, INTERVAL, ROW_TYPES, format_type, type_by_oid
 from txndb.sql.types.operator_classes import default_class
 from txndb.sql.types.postgres_versions import PostgresVersion
@@ -137,8 +138,8 @@ def _owned(view: View, found: Relation) -> dict[str, Datum]:
     return {"relowner": found.owner_id, "relacl": acl_texts(view, found.acl, table_owner_id)}
 
 
-def pg_class(view: View) -> Iterator[Row]:
-    """List tables, sequences, indexes, and the system relations themselves."""
+@whole
+def _system_classes(view: View) -> Iterator[Row]:
     for at, relation in enumerate(view.relations):
         yield {
             **_stored_class(relation.oid, relation.name, SCHEMA_OIDS[relation.schema], relation.kind),
@@ -147,75 +148,89 @@ def pg_class(view: View) -> Iterator[Row]:
             "relnatts": len(relation.columns),
             "relhasrules": relation.kind == "v",
         }
-    for table in view.catalog.tables(view.info.database_id):
+
+
+@each(TableDesc)
+def _table_classes(view: View, table: TableDesc) -> Iterator[Row]:
+    yield {
+        **_stored_class(
+            table.id, table.name, table.schema_id, "m" if table.query else "p" if table.strategy else "r"
+        ),
+        **_owned(view, table),
+        "relrowsecurity": table.row_security,
+        "relforcerowsecurity": table.forces_row_security,
+        "relhassubclass": bool(table.child_ids),
+        "relispartition": table.bound is not None,
+        "relpartbound": table.bound and f"{BOUND_OF}{table.id}",
+        "relpersistence": "t" if view.catalog.is_temporary(table) else "p",
+        "relam": 0 if table.strategy else HEAP,
+        "relnatts": _attribute_count(table),
+        "relhasindex": table.has_primary_key or bool(table.indexes),
+        "relhastriggers": bool(table.foreign_keys or view.catalog.is_referenced(table.id) or table.triggers),
+        "relchecks": len(table.checks),
+        "relreplident": "d",
+        "relispopulated": table.populated,
+        "relhasrules": bool(table.query),
+        "reltablespace": tablespace_oid(table),
+        **recorded(table),
+    }
+    for index in table.named_indexes:
         yield {
-            **_stored_class(
-                table.id, table.name, table.schema_id, "m" if table.query else "p" if table.strategy else "r"
-            ),
-            **_owned(view, table),
-            "relrowsecurity": table.row_security,
-            "relforcerowsecurity": table.forces_row_security,
-            "relhassubclass": bool(table.child_ids),
-            "relispartition": table.bound is not None,
-            "relpartbound": table.bound and f"{BOUND_OF}{table.id}",
+            **_stored_class(index.oid, index.name, table.schema_id, "I" if table.strategy else "i"),
+            "relfilenode": 0 if table.strategy else oid_of(index.id),
+            "relhassubclass": bool(table.strategy and table.child_ids),
+            "relispartition": bool(index.parent_id),
+            "relowner": table.owner_id,
+            "relam": index.access_method.oid,
+            "reltablespace": tablespace_oid(table, index),
+            "relnatts": len(index.columns) + len(index.include),
             "relpersistence": "t" if view.catalog.is_temporary(table) else "p",
-            "relam": 0 if table.strategy else HEAP,
-            "relnatts": _attribute_count(table),
-            "relhasindex": table.has_primary_key or bool(table.indexes),
-            "relhastriggers": bool(
-                table.foreign_keys or view.catalog.is_referenced(table.id) or table.triggers
-            ),
-            "relchecks": len(table.checks),
-            "relreplident": "d",
-            "relispopulated": table.populated,
-            "relhasrules": bool(table.query),
-            "reltablespace": tablespace_oid(table),
-            **recorded(table),
+            **recorded(table, "relpersistence"),
+            **recorded(index, "rel"),
         }
-        for index in table.named_indexes:
-            yield {
-                **_stored_class(index.oid, index.name, table.schema_id, "I" if table.strategy else "i"),
-                "relfilenode": 0 if table.strategy else oid_of(index.id),
-                "relhassubclass": bool(table.strategy and table.child_ids),
-                "relispartition": bool(index.parent_id),
-                "relowner": table.owner_id,
-                "relam": index.access_method.oid,
-                "reltablespace": tablespace_oid(table, index),
-                "relnatts": len(index.columns) + len(index.include),
-                "relpersistence": "t" if view.catalog.is_temporary(table) else "p",
-                **recorded(table, "relpersistence"),
-                **recorded(index, "rel"),
-            }
-    yield from _other_classes(view)
 
 
-def _other_classes(view: View) -> Iterator[Row]:
-    for sequence in view.catalog.sequences(view.info.database_id):
+@each(SequenceDesc)
+def _sequence_class(view: View, sequence: SequenceDesc) -> Iterator[Row]:
+    yield {
+        **_stored_class(sequence.id, sequence.name, sequence.schema_id, "S"),
+        **_owned(view, sequence),
+        "relfilenode": oid_of(sequence.storage_id),
+        "relnatts": 3,
+        "relpersistence": "t" if view.catalog.is_temporary(sequence) else "p",
+        **recorded(sequence),
+    }
+
+
+@each(ViewDesc)
+def _view_class(view: View, found: ViewDesc) -> Iterator[Row]:
+    yield {
+        **_stored_class(found.id, found.name, found.schema_id, "v"),
+        **_owned(view, found),
+        "relpersistence": "t" if view.catalog.is_temporary(found) else "p",
+        "relnatts": len(found.columns),
+        "relhasrules": True,
+        "relhastriggers": bool(found.triggers),
+        "reloptions": [f"{name}={value}" for name, value in found.options] or None,
+    }
+
+
+@each(TypeDesc)
+def _type_class(view: View, type_: TypeDesc) -> Iterator[Row]:
+    if type_.composite:
         yield {
-            **_stored_class(sequence.id, sequence.name, sequence.schema_id, "S"),
-            **_owned(view, sequence),
-            "relfilenode": oid_of(sequence.storage_id),
-            "relnatts": 3,
-            "relpersistence": "t" if view.catalog.is_temporary(sequence) else "p",
-            **recorded(sequence),
+            **_stored_class(type_.id, type_.name, type_.schema_id, "c"),
+            "relnatts": type_.next_position,
+            "relowner": type_.owner_id,
         }
-    for found in view.catalog.views(view.info.database_id):
-        yield {
-            **_stored_class(found.id, found.name, found.schema_id, "v"),
-            **_owned(view, found),
-            "relpersistence": "t" if view.catalog.is_temporary(found) else "p",
-            "relnatts": len(found.columns),
-            "relhasrules": True,
-            "relhastriggers": bool(found.triggers),
-            "reloptions": [f"{name}={value}" for name, value in found.options] or None,
-        }
-    for type_ in view.catalog.types(view.info.database_id):
-        if type_.composite:
-            yield {
-                **_stored_class(type_.id, type_.name, type_.schema_id, "c"),
-                "relnatts": type_.next_position,
-                "relowner": type_.owner_id,
-            }
+
+
+pg_class = _system_classes + _table_classes + _sequence_class + _view_class + _type_class
+
+
+def view_text(context: CatalogContext, found: TableDesc | ViewDesc, pretty: bool = False) -> str:
+    """Return a view's query as pg_get_viewdef spells it."""
+    return f" {view_sql(context, found, pretty)};"
 
 
 def _attribute_count(table: TableDesc) -> int:
@@ -317,47 +332,54 @@ _OF_QUERY: Final = {"attndims": 0}
 """The columns of views and materialized views have no declared number of dimensions, even if they are arrays."""
 
 
-def pg_attribute(view: View) -> Iterator[Row]:
-    """List the columns of user relations and of extensions' views, without hidden columns such as the row id.
-
-    The columns of the other system relations never change, and come from `system_attributes`.
-    """
-    yield from system_attributes((one for one in view.relations if one.extension), view.postgres)
-    yield from (_with_statistics_target(row, view.postgres) for row in _stored_attributes(view))
+@whole
+def _extension_attributes(view: View) -> Iterator[Row]:
+    """List the columns of extensions' views. Those of the other system relations never change."""
+    return system_attributes((one for one in view.relations if one.extension), view.postgres)
 
 
-def _stored_attributes(view: View) -> Iterator[Row]:
-    for table in view.catalog.tables(view.info.database_id):
-        for column in visible_columns(table).values():
-            yield {
-                **_column(view, table.id, column),
-                "attnotnull": column.refuses_nulls
-                if view.postgres.names_not_null_constraints
-                else column.not_null,
-                "attislocal": column.local,
-                "attinhcount": len(parents_with_column(view.catalog, table, column.name)),
-                "attidentity": column.identity,
-                "attgenerated": _generation(view, column),
-                "atthasmissing": column.missing is not None,
-                **(_OF_QUERY if table.query else {}),
-                **recorded(column),
-            }
-        yield from dropped_attributes(table.id, table.columns, _attribute_count(table))
-        for index in table.named_indexes:
-            yield from _index_attributes(view, table, index)
-    others: list[ViewDesc | TypeDesc] = [
-        *view.catalog.views(view.info.database_id),
-        *view.catalog.types(view.info.database_id),
-    ]
-    for shown in others:
-        undeclared = _OF_QUERY if isinstance(shown, ViewDesc) else {}
-        yield from ({**_column(view, shown.id, column), **undeclared} for column in shown.columns)
-    for sequence in view.catalog.sequences(view.info.database_id):
-        for number, (name, type_oid) in enumerate(
-            (("last_value", 20), ("log_cnt", 20), ("is_called", 16)), 1
-        ):
-            row = _attribute(type_oid, sequence.id, name, number, type_oid, -1)
-            yield {**row, "attnotnull": True}
+@each(TableDesc)
+def _table_attributes(view: View, table: TableDesc) -> Iterator[Row]:
+    for column in visible_columns(table).values():
+        yield {
+            **_column(view, table.id, column),
+            "attnotnull": column.refuses_nulls
+            if view.postgres.names_not_null_constraints
+            else column.not_null,
+            "attislocal": column.local,
+            "attinhcount": len(parents_with_column(view.catalog, table, column.name)),
+            "attidentity": column.identity,
+            "attgenerated": _generation(view, column),
+            "atthasmissing": column.missing is not None,
+            **(_OF_QUERY if table.query else {}),
+            **recorded(column),
+        }
+    yield from dropped_attributes(table.id, table.columns, _attribute_count(table))
+    for index in table.named_indexes:
+        yield from _index_attributes(view, table, index)
+
+
+@each(ViewDesc)
+def _view_attributes(view: View, found: ViewDesc) -> Iterator[Row]:
+    yield from ({**_column(view, found.id, column), **_OF_QUERY} for column in found.columns)
+
+
+@each(TypeDesc)
+def _type_attributes(view: View, type_: TypeDesc) -> Iterator[Row]:
+    yield from (_column(view, type_.id, column) for column in type_.columns)
+
+
+@each(SequenceDesc)
+def _sequence_attributes(view: View, sequence: SequenceDesc) -> Iterator[Row]:
+    for number, (name, type_oid) in enumerate((("last_value", 20), ("log_cnt", 20), ("is_called", 16)), 1):
+        row = _attribute(type_oid, sequence.id, name, number, type_oid, -1)
+        yield {**row, "attnotnull": True}
+
+
+pg_attribute = _extension_attributes + (
+    _table_attributes + _view_attributes + _type_attributes + _sequence_attributes
+).mapped(lambda view, row: _with_statistics_target(row, view.postgres))
+"""The columns of relations, without hidden ones such as the row id."""
 
 
 def _generation(view: View, column: ColumnDesc) -> str:
@@ -393,18 +415,16 @@ def default_text(
     )
 
 
-def pg_attrdef(view: View) -> Iterator[Row]:
-    for table in view.catalog.relations(view.info.database_id):
-        if isinstance(table, SequenceDesc):
-            continue
-        for column in table.columns:
-            if has_default(column):
-                yield {
-                    "oid": default_part(table, column.position).id,
-                    "adrelid": table.id,
-                    "adnum": column.position + 1,
-                    "adbin": handle("DEFAULT", table.id, column.position),
-                }
+@each(TableDesc | ViewDesc)
+def pg_attrdef(view: View, table: TableDesc | ViewDesc) -> Iterator[Row]:
+    for column in table.columns:
+        if has_default(column):
+            yield {
+                "oid": default_part(table, column.position).id,
+                "adrelid": table.id,
+                "adnum": column.position + 1,
+                "adbin": handle("DEFAULT", table.id, column.position),
+            }
 
 
 def _key_option(table: TableDesc, index: IndexDesc, name: str, at: int) -> int:
@@ -432,45 +452,40 @@ def key_kind(table: TableDesc, index: IndexDesc) -> str:
     return index.temporal_key or ("EXCLUDE" if index.operators else "UNIQUE")
 
 
-def pg_index(view: View) -> Iterator[Row]:
-    for table in view.catalog.tables(view.info.database_id):
-        for index in table.named_indexes:
-            keys = list(enumerate(map(table.column_at, index.columns)))
-            yield {
-                "indexrelid": index.oid,
-                "indrelid": table.id,
-                "indnatts": len(index.columns) + len(index.include),
-                "indnkeyatts": len(index.columns),
-                "indisunique": _is_shown_as_unique(index),
-                "indisexclusion": bool(index.operators),
-                "indnullsnotdistinct": not index.nulls_distinct,
-                "indisprimary": index is table.declared_primary_key,
-                "indimmediate": not index.deferral,
-                "indisvalid": index.valid,
-                "indisready": True,
-                "indislive": True,
-                "indkey": [
-                    0 if table.column_at(p).hidden else p + 1 for p in (*index.columns, *index.include)
-                ],
-                "indexprs": handle("INDEX", table.id, index.oid)
-                if any(table.column_at(p).hidden for p in index.columns)
-                else None,
-                "indpred": None if index.where < 0 else handle("PREDICATE", table.id, index.where),
-                "indcollation": [
-                    _key_option(table, index, "indcollation", at) or collation_of(view.catalog, key)
-                    for at, key in keys
-                ],
-                "indclass": [one.oid for one in index.classes]
-                or [
-                    _key_option(table, index, "indclass", at) or _default_class(index, key)
-                    for at, key in keys
-                ],
-                **recorded(index, "indis"),
-                "indoption": [
-                    (3 if down else 0) ^ (2 if at in index.reversed_nulls else 0)
-                    for at, down in enumerate(index.descending)
-                ],
-            }
+@each(TableDesc)
+def pg_index(view: View, table: TableDesc) -> Iterator[Row]:
+    for index in table.named_indexes:
+        keys = list(enumerate(map(table.column_at, index.columns)))
+        yield {
+            "indexrelid": index.oid,
+            "indrelid": table.id,
+            "indnatts": len(index.columns) + len(index.include),
+            "indnkeyatts": len(index.columns),
+            "indisunique": _is_shown_as_unique(index),
+            "indisexclusion": bool(index.operators),
+            "indnullsnotdistinct": not index.nulls_distinct,
+            "indisprimary": index is table.declared_primary_key,
+            "indimmediate": not index.deferral,
+            "indisvalid": index.valid,
+            "indisready": True,
+            "indislive": True,
+            "indkey": [0 if table.column_at(p).hidden else p + 1 for p in (*index.columns, *index.include)],
+            "indexprs": handle("INDEX", table.id, index.oid)
+            if any(table.column_at(p).hidden for p in index.columns)
+            else None,
+            "indpred": None if index.where < 0 else handle("PREDICATE", table.id, index.where),
+            "indcollation": [
+                _key_option(table, index, "indcollation", at) or collation_of(view.catalog, key)
+                for at, key in keys
+            ],
+            "indclass": [one.oid for one in index.classes]
+            or [_key_option(table, index, "indclass", at) or _default_class(index, key) for at, key in keys],
+            **recorded(index, "indis"),
+            "indoption": [
+                (3 if down else 0) ^ (2 if at in index.reversed_nulls else 0)
+                for at, down in enumerate(index.descending)
+            ],
+        }
 
 
 def index_definition(
@@ -573,22 +588,12 @@ def _copy_of(parent_id: int, table: TableDesc) -> dict[str, Datum]:
     }
 
 
-def domain_checks(catalog: Catalog, database_id: int) -> Iterator[tuple[int, TypeDesc, CheckDesc]]:
-    """Yield each domain CHECK constraint with its oid and its domain."""
-    for domain in catalog.types(database_id):
-        for place, check in enumerate(domain.checks):
-            yield check_part(domain, place).id, domain, check
-
-
-def pg_constraint(view: View) -> Iterator[Row]:
-    """List the constraints of tables and domains."""
-    yield from _table_constraints(view)
-    if view.postgres.names_not_null_constraints:
-        yield from _not_null_rows(view)
-    for oid, domain, check in domain_checks(view.catalog, view.info.database_id):
+@each(TypeDesc)
+def _domain_checks(view: View, domain: TypeDesc) -> Iterator[Row]:
+    for place, check in enumerate(domain.checks):
         yield {
             **dict.fromkeys(("confupdtype", "confdeltype", "confmatchtype"), " "),
-            "oid": oid,
+            "oid": check_part(domain, place).id,
             "conname": check.name,
             "connamespace": domain.schema_id,
             "contype": "c",
@@ -596,97 +601,98 @@ def pg_constraint(view: View) -> Iterator[Row]:
             "conenforced": True,
             "convalidated": check.valid,
             "conislocal": True,
-            "conbin": handle("CHECK", domain.id, domain.checks.index(check)),
+            "conbin": handle("CHECK", domain.id, place),
         }
 
 
-def _not_null_rows(view: View) -> Iterator[Row]:
-    here = view.info.database_id
-    owners: list[TableDesc | TypeDesc] = [*view.catalog.tables(here), *view.catalog.types(here)]
-    for owner in owners:
-        for oid, constraint, column in not_null_constraints(view.catalog, owner):
-            row: dict[str, Datum] = {
-                **dict.fromkeys(("confupdtype", "confdeltype", "confmatchtype"), " "),
-                "oid": oid,
-                "conname": constraint.name,
-                "connamespace": owner.schema_id,
-                "contype": "n",
-                "conenforced": True,
-                "convalidated": column is None or column.not_null,
-                "conislocal": constraint.local,
-                "connoinherit": constraint.no_inherit,
-            }
-            if isinstance(owner, TypeDesc):
-                yield row | {"contypid": owner.oid}
-            elif column is not None:
-                parents = parents_with_not_null(view.catalog, owner, column.name)
-                yield row | {
-                    "conrelid": owner.id,
-                    "conkey": [column.position + 1],
-                    "coninhcount": len(parents),
-                    "conislocal": constraint.local or not parents,
-                }
-
-
-def _table_constraints(view: View) -> Iterator[Row]:
-    """List the constraints of tables except NOT NULL. A constraint that an index implements has the index's oid."""
-    for table in view.catalog.tables(view.info.database_id):
-        shared = {
-            "connamespace": table.schema_id,
+def _not_null_rows(view: View, owner: TableDesc | TypeDesc) -> Iterator[Row]:
+    if not view.postgres.names_not_null_constraints:
+        return
+    for oid, constraint, column in not_null_constraints(view.catalog, owner):
+        row: dict[str, Datum] = {
+            **dict.fromkeys(("confupdtype", "confdeltype", "confmatchtype"), " "),
+            "oid": oid,
+            "conname": constraint.name,
+            "connamespace": owner.schema_id,
+            "contype": "n",
             "conenforced": True,
-            "convalidated": True,
-            "conrelid": table.id,
-            "conislocal": True,
-            "confupdtype": " ",
-            "confdeltype": " ",
-            "confmatchtype": " ",
+            "convalidated": column is None or column.not_null,
+            "conislocal": constraint.local,
+            "connoinherit": constraint.no_inherit,
         }
-        for index in table.named_indexes:
-            primary = index is table.primary
-            if primary or index.constraint:
-                above = parent_index(view.catalog, table, index)
-                yield {
-                    **shared,
-                    "oid": index.oid,
-                    "conname": index.name,
-                    "contype": _KEY_TYPES[key_kind(table, index)],
-                    "conperiod": bool(index.temporal_key),
-                    "conindid": index.oid,
-                    **_copy_of(above.oid if above and above.constraint else 0, table),
-                    "connoinherit": not (above and above.constraint),
-                    "condeferrable": bool(index.deferral),
-                    "condeferred": index.deferral == "d",
-                    "conkey": [0 if table.column_at(p).hidden else p + 1 for p in index.columns],
-                    "conexclop": list(map(partial(_operator_on, table), index.columns, index.operators))
-                    or None,
-                }
-        for place, check in enumerate(table.checks):
+        if isinstance(owner, TypeDesc):
+            yield row | {"contypid": owner.oid}
+        elif column is not None:
+            parents = parents_with_not_null(view.catalog, owner, column.name)
+            yield row | {
+                "conrelid": owner.id,
+                "conkey": [column.position + 1],
+                "coninhcount": len(parents),
+                "conislocal": constraint.local or not parents,
+            }
+
+
+@each(TableDesc)
+def _table_constraints(view: View, table: TableDesc) -> Iterator[Row]:
+    """List the constraints of tables except NOT NULL. A constraint that an index implements has the index's oid."""
+    shared = {
+        "connamespace": table.schema_id,
+        "conenforced": True,
+        "convalidated": True,
+        "conrelid": table.id,
+        "conislocal": True,
+        "confupdtype": " ",
+        "confdeltype": " ",
+        "confmatchtype": " ",
+    }
+    for index in table.named_indexes:
+        primary = index is table.primary
+        if primary or index.constraint:
+            above = parent_index(view.catalog, table, index)
             yield {
                 **shared,
-                "oid": check_part(table, place).id,
-                "conname": check.name,
-                "contype": "c",
-                "conenforced": check.enforced,
-                "convalidated": check.valid,
-                "conkey": [at + 1 for at in check.expression.own_columns] or None,
-                "conislocal": check.local,
-                "connoinherit": check.no_inherit,
-                "coninhcount": len(parents_with_check(view.catalog, table, check.name)),
-                "conbin": handle("CHECK", table.id, place),
+                "oid": index.oid,
+                "conname": index.name,
+                "contype": _KEY_TYPES[key_kind(table, index)],
+                "conperiod": bool(index.temporal_key),
+                "conindid": index.oid,
+                **_copy_of(above.oid if above and above.constraint else 0, table),
+                "connoinherit": not (above and above.constraint),
+                "condeferrable": bool(index.deferral),
+                "condeferred": index.deferral == "d",
+                "conkey": [0 if table.column_at(p).hidden else p + 1 for p in index.columns],
+                "conexclop": list(map(partial(_operator_on, table), index.columns, index.operators)) or None,
             }
-        for key in table.foreign_keys:
-            yield {**shared, **_foreign_key(view, key), **_copy_of(key.parent_id, table)}
-        for trigger in table.triggers:
-            if trigger.constraint:
-                yield {
-                    **shared,
-                    "oid": trigger.id,
-                    "conname": trigger.name,
-                    "contype": "t",
-                    "connoinherit": True,
-                    "condeferrable": bool(trigger.deferral),
-                    "condeferred": trigger.deferral == "d",
-                }
+    for place, check in enumerate(table.checks):
+        yield {
+            **shared,
+            "oid": check_part(table, place).id,
+            "conname": check.name,
+            "contype": "c",
+            "conenforced": check.enforced,
+            "convalidated": check.valid,
+            "conkey": [at + 1 for at in check.expression.own_columns] or None,
+            "conislocal": check.local,
+            "connoinherit": check.no_inherit,
+            "coninhcount": len(parents_with_check(view.catalog, table, check.name)),
+            "conbin": handle("CHECK", table.id, place),
+        }
+    for key in table.foreign_keys:
+        yield {**shared, **_foreign_key(view, key), **_copy_of(key.parent_id, table)}
+    for trigger in table.triggers:
+        if trigger.constraint:
+            yield {
+                **shared,
+                "oid": trigger.id,
+                "conname": trigger.name,
+                "contype": "t",
+                "connoinherit": True,
+                "condeferrable": bool(trigger.deferral),
+                "condeferred": trigger.deferral == "d",
+            }
+
+
+pg_constraint = _table_constraints + each(TableDesc, TypeDesc)(_not_null_rows) + _domain_checks
 
 
 def _operator_on(table: TableDesc, position: int, symbol: str) -> int:
@@ -807,32 +813,21 @@ def check_definition(
     return f"CHECK ({expression}){' NO INHERIT' * check.no_inherit}{_validity(check)}"
 
 
-def pg_sequence(view: View) -> Iterator[Row]:
-    for sequence in view.catalog.sequences(view.info.database_id):
-        yield {
-            "seqrelid": sequence.id,
-            "seqtypid": sequence.type_oid,
-            "seqstart": sequence.start,
-            "seqincrement": sequence.increment,
-            "seqmax": sequence.max_value,
-            "seqmin": sequence.lowest,
-            "seqcache": sequence.cache,
-            "seqcycle": sequence.cycle,
-        }
+@each(SequenceDesc)
+def pg_sequence(view: View, sequence: SequenceDesc) -> Iterator[Row]:
+    yield {
+        "seqrelid": sequence.id,
+        "seqtypid": sequence.type_oid,
+        "seqstart": sequence.start,
+        "seqincrement": sequence.increment,
+        "seqmax": sequence.max_value,
+        "seqmin": sequence.lowest,
+        "seqcache": sequence.cache,
+        "seqcycle": sequence.cycle,
+    }
 
 
 # --- schemas, databases, roles
-
-
-def schemas(view: View) -> list[tuple[int, str, int]]:
-    """(oid, name, owner) of all schemas."""
-    found = [(oid, name, ROOT_ROLE_ID) for name, oid in SCHEMA_OIDS.items()]
-    return found + [(s.id, s.name, s.owner_id) for s in _stored_schemas(view)]
-
-
-def _stored_schemas(view: View) -> list[SchemaDesc]:
-    here = view.info.database_id
-    return [as_in(view.catalog, here, schema) for schema in view.catalog.schemas(here)]
 
 
 def schema_name(view: View, oid: int) -> str:
@@ -862,10 +857,24 @@ def yes(truth: object) -> str:
     return "YES" if truth else "NO"
 
 
-def pg_namespace(view: View) -> Iterator[Row]:
-    lists = {s.id: acl_of(s) if s.id == PUBLIC_SCHEMA_ID else s.acl for s in _stored_schemas(view)}
-    for oid, name, owner in schemas(view):
-        yield {"oid": oid, "nspname": name, "nspowner": owner, "nspacl": acl_texts(view, lists.get(oid))}
+@whole
+def _system_namespaces(view: View) -> Iterator[Row]:
+    return ({"oid": oid, "nspname": name, "nspowner": ROOT_ROLE_ID} for name, oid in SCHEMA_OIDS.items())
+
+
+@each(SchemaDesc)
+def _namespace(view: View, schema: SchemaDesc) -> Iterator[Row]:
+    schema = as_in(view.catalog, view.info.database_id, schema)
+    acl = acl_of(schema) if schema.id == PUBLIC_SCHEMA_ID else schema.acl
+    yield {
+        "oid": schema.id,
+        "nspname": schema.name,
+        "nspowner": schema.owner_id,
+        "nspacl": acl_texts(view, acl),
+    }
+
+
+pg_namespace = _system_namespaces + _namespace
 
 
 def pg_database(view: View) -> Iterator[Row]:

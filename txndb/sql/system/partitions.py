@@ -2,59 +2,70 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.descriptors import BoundDatum, PartitionBound, TableDesc
-from txndb.sql.catalog.inheritance import ancestors_of, children_of, parent_index, parents_of, visible_columns
+from txndb.sql.catalog.inheritance import (
+    ancestors_of,
+    children_of,
+    hierarchy_of,
+    parent_index,
+    parents_of,
+    visible_columns,
+)
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.partition_bounds import bounds_of, datum_value, key_types
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, session_of
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.builtin import btree_class, type_facts
+from txndb.sql.system.lookup import table_having
 from txndb.sql.system.objects import element_text
 from txndb.sql.system.relations import Row, View
+from txndb.sql.system.sections import each, later
 from txndb.sql.types import format_text
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, INT4, OID, RECORD, REGCLASS, TEXT, SqlType
 from txndb.sql.types.text.strings import quote_literal
 
 
-def _links(catalog: Catalog, database_id: int) -> Iterator[tuple[TableDesc, int, list[int]]]:
-    """Yield (table, oid, parent oids) for each table and index."""
-    for table in catalog.tables(database_id):
-        yield table, table.id, list(table.parent_ids)
-        for index in table.named_indexes:
-            above = parent_index(catalog, table, index)
-            yield table, index.oid, [above.oid] if above else []
+def _links(catalog: Catalog, table: TableDesc) -> Iterator[tuple[int, list[int]]]:
+    """Yield the oid and the parents' oids of a table, and of each of its indexes."""
+    yield table.id, list(table.parent_ids)
+    for index in table.named_indexes:
+        above = parent_index(catalog, table, index)
+        yield index.oid, [above.oid] if above else []
 
 
-def pg_inherits(view: View) -> Iterator[Row]:
-    """List the parents of tables and indexes."""
-    for _, child, parents in _links(view.catalog, view.info.database_id):
+@each(TableDesc)
+def pg_inherits(view: View, table: TableDesc) -> Iterator[Row]:
+    """List the parents of a table and of its indexes."""
+    for child, parents in _links(view.catalog, table):
         for number, parent in enumerate(parents, 1):
             yield {"inhrelid": child, "inhparent": parent, "inhseqno": number}
 
 
-def pg_partitioned_table(view: View) -> Iterator[Row]:
-    for table in view.catalog.tables(view.info.database_id):
-        if key := table.partition_key:
-            yield {
-                "partrelid": table.id,
-                "partstrat": table.strategy[0],
-                "partnatts": len(key),
-                "partdefid": bounds_of(view.catalog, table).default,
-                "partattrs": [
-                    visible_columns(table)[part.column].position + 1 if part.column else 0 for part in key
-                ],
-                "partclass": [btree_class(part.type_oid) for part in key],
-                "partcollation": [type_facts(part.type_oid).collation for part in key],
-                "partexprs": ", ".join(
-                    definition_sql(view.context, part.expression, table) for part in key if not part.column
-                )
-                or None,
-            }
+@each(TableDesc)
+def pg_partitioned_table(view: View, table: TableDesc) -> Iterator[Row]:
+    if key := table.partition_key:
+        yield {
+            "partrelid": table.id,
+            "partstrat": table.strategy[0],
+            "partnatts": len(key),
+            "partdefid": bounds_of(view.catalog, table).default,
+            "partattrs": [
+                visible_columns(table)[part.column].position + 1 if part.column else 0 for part in key
+            ],
+            "partclass": [btree_class(part.type_oid) for part in key],
+            "partcollation": [type_facts(part.type_oid).collation for part in key],
+            "partexprs": later(_key_expressions, table),
+        }
+
+
+def _key_expressions(context: CatalogContext, table: TableDesc) -> str | None:
+    expressions = (part.expression for part in table.partition_key if not part.column)
+    return ", ".join(definition_sql(context, one, table) for one in expressions) or None
 
 
 def _key_texts(context: CatalogContext, table: TableDesc) -> list[str]:
@@ -153,17 +164,22 @@ def _conditions(env: EvalContext, parent: TableDesc, bound: PartitionBound) -> l
     return found
 
 
-def _tree_nodes(context: CatalogContext) -> dict[int, tuple[int | None, bool]]:
-    """Map each partitioned relation or partition to its parent and whether it is a leaf."""
+def _tree_nodes(catalog: Catalog, tables: Iterable[TableDesc]) -> dict[int, tuple[int | None, bool]]:
+    """Map each partitioned relation or partition among tables and their indexes to its parent and whether it is a
+    leaf.
+    """
     return {
         oid: (parents[0] if parents else None, not table.strategy)
-        for table, oid, parents in _links(context.catalog, context.info.database_id)
+        for table in tables
+        for oid, parents in _links(catalog, table)
         if table.strategy or (parents and table.bound)
     }
 
 
 def _ancestors(context: CatalogContext, oid: int | None) -> list[tuple[int]]:
-    nodes = _tree_nodes(context)
+    catalog = context.catalog
+    table = None if oid is None else table_having(context, oid)
+    nodes = _tree_nodes(catalog, (table, *ancestors_of(catalog, table)) if table else ())
     found = []
     while oid in nodes:
         found.append((oid,))
@@ -176,7 +192,9 @@ def _root(context: CatalogContext, oid: int) -> int | None:
 
 
 def _tree(context: CatalogContext, oid: int) -> list[tuple[int, int | None, bool, int]]:
-    nodes = dict(sorted(_tree_nodes(context).items()))
+    catalog = context.catalog
+    table = table_having(context, oid)
+    nodes = dict(sorted(_tree_nodes(catalog, hierarchy_of(catalog, table) if table else ()).items()))
     found = [(oid, *nodes[oid], 0)] if oid in nodes else []
     for above, _, leaf, level in found:
         if not leaf:

@@ -44,7 +44,7 @@ from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.executor.large_objects import LargeObjectCall
 from txndb.sql.functions.acl import split_item
 from txndb.sql.functions.definition import CatalogFunction, added
-from txndb.sql.system.lookup import require_column, rows_by
+from txndb.sql.system.lookup import find_row, require_column
 from txndb.sql.types.core import ACLITEM, ANY, BOOL, OID, RECORD, TEXT, array_of
 from txndb.sql.types.text.strings import quote_ident
 
@@ -102,7 +102,7 @@ def _built_in_privileges(context: CatalogContext, kind: str, given: Datum) -> st
     """
     noun, relation, name_column = _BUILT_IN_KINDS[kind]
     is_name = isinstance(given, str)
-    row = rows_by(context, relation, name_column if is_name else "oid").get((given,))
+    row = find_row(context, relation, **{name_column if is_name else "oid": given})
     if row is not None:
         return USAGE if kind == "language" else ""
     if is_name:
@@ -163,9 +163,7 @@ def _column_lists(
         require_column(context, CatalogNames(context).oid_of("regclass", str(given)), column)
     if not chosen and isinstance(column, int):
         oid = CatalogNames(context).oid_of("regclass", str(given))
-        if columns or (
-            column >= 0 and (oid, column) not in rows_by(context, "pg_attribute", "attrelid", "attnum")
-        ):
+        if columns or (column >= 0 and not find_row(context, "pg_attribute", attrelid=oid, attnum=column)):
             return None
     return [item for one in chosen for item in one.acl]
 

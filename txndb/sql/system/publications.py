@@ -24,8 +24,9 @@ from txndb.sql.catalog.publications import (
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
-from txndb.sql.system.lookup import rows_by
+from txndb.sql.system.lookup import find_row
 from txndb.sql.system.relations import Row, View, handle
+from txndb.sql.system.sections import later
 from txndb.sql.types.core import ANY, BOOL, INT2VECTOR, OID, PG_NODE_TREE, RECORD, REGCLASS, TEXT
 
 _UNRESTRICTED: Final = PublishedTable(id=0, table_id=0)
@@ -73,7 +74,7 @@ def pg_publication_tables(view: View) -> Iterator[Row]:
                 "schemaname": view.catalog.descriptors[table.schema_id].name,
                 "tablename": table.name,
                 "attnames": listed or list(visible_columns(table)) or None,
-                "rowfilter": member.row_filter and definition_sql(view.context, member.row_filter, table),
+                "rowfilter": member.row_filter and later(definition_sql, member.row_filter, table),
             }
 
 
@@ -152,7 +153,7 @@ def _is_publishable(context: CatalogContext, oid: int) -> bool | None:
     table = by_oid(context, oid)
     if isinstance(table, TableDesc):
         return may_be_member(context.catalog, table)
-    return False if oid in rows_by(context, "pg_class") else None
+    return False if find_row(context, "pg_class", oid=oid) else None
 
 
 def _identity_index(context: CatalogContext, oid: int) -> int | None:

@@ -7,9 +7,7 @@ in a NOT NULL column.
 Those are the relations of PostgreSQL 15. `relations18.tables` has what differs in 18. Each relation has one virtual
 table for each version. A session uses those of its own version, and a stored definition those that it was created with.
 
-Invariants: a mapping names only columns that the relation has in some version, which is checked when the row is built.
-Rows that depend only on the catalog are built once per catalog version and database; outside pg_catalog, once per
-role.
+Invariant: a mapping names only columns that the relation has in some version, which is checked when the row is built.
 """
 
 from __future__ import annotations
@@ -18,7 +16,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from decimal import Decimal
 from functools import cache, lru_cache
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -26,9 +24,8 @@ from msgspec.structs import replace
 from txndb.errors import InternalError
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.extensions import unlisted_extensions
-from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualColumn, VirtualTable
+from txndb.sql.catalog.virtual import SessionInfo, VirtualColumn
 from txndb.sql.types.core import OID, all_types, type_by_oid
 from txndb.sql.types.postgres_versions import POSTGRES_15, POSTGRES_18, PostgresVersion
 
@@ -61,7 +58,8 @@ class Relation(msgspec.Struct, frozen=True):
 class View(msgspec.Struct, frozen=True, eq=False):
     """The argument of every function that generates the rows of a system relation. It is not a SQL view.
 
-    It holds the statement's catalog, the session and the definitions of all system relations.
+    It holds the statement's catalog, the session and the definitions of all system relations. For rows that are cached,
+    the session is a stand-in that has only the database and the version.
     """
 
     catalog: Catalog
@@ -69,7 +67,6 @@ class View(msgspec.Struct, frozen=True, eq=False):
     defined: tuple[Relation, ...]
     postgres: PostgresVersion = POSTGRES_15
     """The version whose rows are wanted. It differs from the session's inside a view that another session created."""
-    settings_used: set[str] = msgspec.field(default_factory=set)
 
     @property
     def relations(self) -> tuple[Relation, ...]:
@@ -85,16 +82,6 @@ class View(msgspec.Struct, frozen=True, eq=False):
         catalogs.
         """
         return unlisted_extensions(self.catalog, self.info.database_id)
-
-    @property
-    def context(self) -> CatalogContext:
-        """Return the context that is needed to print stored views and expressions as SQL.
-
-        That SQL depends on search_path and timezone. Reading this property records the dependency, so that the
-        generated rows are reused only by sessions with the same settings.
-        """
-        self.settings_used.update(("search_path", "timezone"))
-        return CatalogContext(self.catalog, self.info)
 
 
 Row = Mapping[str, Datum]
@@ -205,54 +192,6 @@ def packer(relation: Relation) -> Callable[[Row], tuple[Datum, ...]]:
 
 def no_rows(catalog: Catalog, info: SessionInfo) -> Iterable[tuple[Datum, ...]]:
     return ()
-
-
-def virtual_table(
-    relation: Relation,
-    postgres: PostgresVersion,
-    maker: Maker | None,
-    *,
-    per_session: bool = False,
-    built_in: Callable[[], Iterable[Row]] = tuple,
-) -> VirtualTable:
-    """Build the virtual table for a system relation, whose rows `maker` generates. Without a maker it is empty.
-
-    The rows are cached with the catalog version, unless `per_session` is set: then they are generated for each scan.
-    The rows of `built_in` come first. They are the same in every catalog version, and are generated only once.
-    """
-    columns = (*relation.columns, _TABLEOID) if relation.kind == "r" else relation.columns
-    if maker is None:
-        return VirtualTable(relation.name, relation.schema, columns, no_rows, relation.oid, postgres=postgres)
-    relations = read_relations(postgres.major)
-    pack = packer(relation)
-    make = maker
-    constant = cache(lambda: [pack(row) for row in built_in()])
-
-    def rows(catalog: Catalog, info: SessionInfo) -> Iterable[tuple[Datum, ...]]:
-        if per_session:
-            return constant() + [pack(row) for row in make(View(catalog, info, relations, postgres))]
-        role_id = relation.schema != "pg_catalog" and info.role_id
-        key = ("pgcatalog", relation.oid, postgres.major, info.database_id, role_id, info.postgres.major)
-        own_key = (key, info.search_path, info.parameters and info.parameters.show("timezone"))
-        kept: Any = catalog.derived.get(key) or catalog.derived.get(own_key)
-        if kept is None:
-            noted: set[LookupKey] = set()
-            view = View(catalog.tracking(noted), info, relations, postgres)
-            kept = constant() + [pack(row) for row in make(view)], frozenset(noted)
-            catalog.derived[own_key if view.settings_used else key] = kept
-        made, uses = kept
-        catalog.note(uses)
-        return made  # type: ignore[no-any-return]
-
-    return VirtualTable(
-        relation.name,
-        relation.schema,
-        columns,
-        rows,
-        relation.oid,
-        extension=relation.extension,
-        postgres=postgres,
-    )
 
 
 def handle(kind: str, object_id: int, key: int) -> str:

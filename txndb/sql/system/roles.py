@@ -2,16 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.acl.lists import LETTERS, as_shown, item_text
-from txndb.sql.catalog.descriptors import BUILT_IN_ROLES, NEWER_ROLE_IDS, PUBLIC, Acl, DatabaseDesc, RoleDesc
+from txndb.sql.catalog.descriptors import (
+    BUILT_IN_ROLES,
+    NEWER_ROLE_IDS,
+    PUBLIC,
+    Acl,
+    DatabaseDesc,
+    RoleDesc,
+    TableDesc,
+)
 from txndb.sql.catalog.part_oids import membership_part
 from txndb.sql.system.relations import Row, View, handle
+from txndb.sql.system.sections import Sections, each, later, whole
 
 _HIDDEN: Final = "********"
 _KINDS: Final = {
@@ -31,43 +40,51 @@ def acl_texts(view: View, acl: Acl | None, table_owner_id: int = PUBLIC) -> list
     return [item_text(item, partial(role_name, view.catalog)) for item in shown]
 
 
-def all_roles(view: View) -> list[RoleDesc]:
-    """Return the roles. A predefined role of a later version is listed only once an object mentions it."""
-    predefined = [
+def _predefined_roles(view: View) -> list[RoleDesc]:
+    """Return the predefined roles. One of a later version is listed only once an object mentions it."""
+    return [
         role
         for role in BUILT_IN_ROLES.values()
         if view.postgres.has_catalog_of_18
         or role.id not in NEWER_ROLE_IDS
         or view.catalog.dependents(role.id)
     ]
-    return [*predefined, *view.catalog.roles()]
+
+
+def all_roles(view: View) -> list[RoleDesc]:
+    return [*_predefined_roles(view), *view.catalog.roles()]
+
+
+def _of_all_roles(row_of: Callable[[RoleDesc], Row]) -> Sections:
+    predefined = whole(lambda view: map(row_of, _predefined_roles(view)))
+    return predefined + each(RoleDesc)(lambda view, role: [row_of(role)])
 
 
 def _settings(role: RoleDesc) -> list[str] | None:
     return [f"{one.name}={one.value}" for one in role.settings] or None
 
 
-def pg_authid(view: View) -> Iterator[Row]:
-    for role in all_roles(view):
-        yield {
-            "oid": role.id,
-            "rolname": role.name,
-            "rolsuper": role.superuser,
-            "rolinherit": role.inherit,
-            "rolcreaterole": role.createrole,
-            "rolcreatedb": role.createdb,
-            "rolcanlogin": role.login,
-            "rolreplication": role.replication,
-            "rolconnlimit": role.connection_limit,
-            "rolbypassrls": role.bypassrls,
-            "rolpassword": role.verifier or None,
-            "rolvaliduntil": role.valid_until,
-        }
+def _role_row(role: RoleDesc) -> Row:
+    return {
+        "oid": role.id,
+        "rolname": role.name,
+        "rolsuper": role.superuser,
+        "rolinherit": role.inherit,
+        "rolcreaterole": role.createrole,
+        "rolcreatedb": role.createdb,
+        "rolcanlogin": role.login,
+        "rolreplication": role.replication,
+        "rolconnlimit": role.connection_limit,
+        "rolbypassrls": role.bypassrls,
+        "rolpassword": role.verifier or None,
+        "rolvaliduntil": role.valid_until,
+    }
 
 
-def pg_roles(view: View) -> Iterator[Row]:
-    for role, row in zip(all_roles(view), pg_authid(view), strict=True):
-        yield {**row, "rolpassword": _HIDDEN, "rolconfig": _settings(role)}
+pg_authid = _of_all_roles(_role_row)
+pg_roles = _of_all_roles(
+    lambda role: {**_role_row(role), "rolpassword": _HIDDEN, "rolconfig": _settings(role)}
+)
 
 
 def pg_shadow(view: View) -> Iterator[Row]:
@@ -133,33 +150,33 @@ def pg_default_acl(view: View) -> Iterator[Row]:
         }
 
 
-def pg_policy(view: View) -> Iterator[Row]:
-    for table in view.catalog.tables(view.info.database_id):
-        for policy in table.policies:
-            yield {
-                "oid": policy.id,
-                "polname": policy.name,
-                "polrelid": table.id,
-                "polcmd": LETTERS.get(policy.command, "*"),
-                "polpermissive": policy.permissive,
-                "polroles": list(policy.role_ids),
-                "polqual": policy.using and handle("USING", table.id, policy.id),
-                "polwithcheck": policy.check and handle("WITHCHECK", table.id, policy.id),
-            }
+@each(TableDesc)
+def pg_policy(view: View, table: TableDesc) -> Iterator[Row]:
+    for policy in table.policies:
+        yield {
+            "oid": policy.id,
+            "polname": policy.name,
+            "polrelid": table.id,
+            "polcmd": LETTERS.get(policy.command, "*"),
+            "polpermissive": policy.permissive,
+            "polroles": list(policy.role_ids),
+            "polqual": policy.using and handle("USING", table.id, policy.id),
+            "polwithcheck": policy.check and handle("WITHCHECK", table.id, policy.id),
+        }
 
 
-def pg_policies(view: View) -> Iterator[Row]:
-    for table in view.catalog.tables(view.info.database_id):
-        for policy in table.policies:
-            yield {
-                "schemaname": getattr(view.catalog.by_id(table.schema_id), "name", None),
-                "tablename": table.name,
-                "policyname": policy.name,
-                "permissive": "PERMISSIVE" if policy.permissive else "RESTRICTIVE",
-                "roles": sorted(
-                    {"public" if i == PUBLIC else role_name(view.catalog, i) for i in policy.role_ids}
-                ),
-                "cmd": policy.command,
-                "qual": policy.using and definition_sql(view.context, policy.using, table),
-                "with_check": policy.check and definition_sql(view.context, policy.check, table),
-            }
+@each(TableDesc)
+def pg_policies(view: View, table: TableDesc) -> Iterator[Row]:
+    for policy in table.policies:
+        yield {
+            "schemaname": getattr(view.catalog.by_id(table.schema_id), "name", None),
+            "tablename": table.name,
+            "policyname": policy.name,
+            "permissive": "PERMISSIVE" if policy.permissive else "RESTRICTIVE",
+            "roles": sorted(
+                {"public" if i == PUBLIC else role_name(view.catalog, i) for i in policy.role_ids}
+            ),
+            "cmd": policy.command,
+            "qual": policy.using and later(definition_sql, policy.using, table),
+            "with_check": policy.check and later(definition_sql, policy.check, table),
+        }

@@ -20,6 +20,7 @@ from txndb.sql.system.builtin import LANGUAGES, Builtins
 from txndb.sql.system.objects import qualified_name, schema_name, specific_name, yes
 from txndb.sql.system.relations import Row, View
 from txndb.sql.system.roles import acl_texts
+from txndb.sql.system.sections import Sections, each, later
 from txndb.sql.types.core import (
     INT4,
     OID,
@@ -42,50 +43,50 @@ def _source(function: FunctionDesc) -> str:
     return "" if function.sql_body_kind else function.body
 
 
-def stored_procs(view: View) -> Iterator[Row]:
-    """List the pg_proc rows of user-defined routines."""
+@each(FunctionDesc)
+def stored_procs(view: View, f: FunctionDesc) -> Iterator[Row]:
+    """Yield the pg_proc row of a user-defined routine."""
     oid = partial(argument_oid, view.catalog)
-    for f in view.catalog.functions(view.info.database_id):
-        has_modes = any(a.mode != "i" for a in f.arguments)
-        defaults = [_default(view.context, a) for a in f.arguments if a.default is not None]
-        yield {
-            "oid": f.id,
-            "proname": f.name,
-            "pronamespace": f.schema_id,
-            "proowner": f.owner_id,
-            "proacl": acl_texts(view, f.acl),
-            "prolang": LANGUAGES[f.language],
-            "procost": 1.0 if f.aggregate else f.cost,
-            "prorows": f.rows * f.returns_set,
-            "provariadic": sum(type_by_oid(a.type_oid).element for a in f.arguments if a.mode == "v"),
-            "prokind": f.kind[0],
-            "prosecdef": f.security == "definer",
-            "proleakproof": f.leakproof,
-            "proisstrict": f.strict,
-            "proretset": f.returns_set,
-            "provolatile": f.volatility,
-            "proparallel": f.parallel[0],
-            "pronargs": len(f.inputs),
-            "pronargdefaults": len(defaults),
-            "prorettype": oid(f.result),
-            "proargtypes": list(map(oid, f.inputs)),
-            "proallargtypes": list(map(oid, f.arguments)) if has_modes else None,
-            "proargmodes": [a.mode for a in f.arguments] if has_modes else None,
-            "proargnames": [a.name for a in f.arguments] if any(a.name for a in f.arguments) else None,
-            "proargdefaults": ", ".join(defaults) or None,
-            "prosrc": _source(f),
-            "prosqlbody": _standard_body(view.context, f),
-            "proconfig": [f"{name}={value}" for name, value in f.settings] or None,
-        }
+    has_modes = any(a.mode != "i" for a in f.arguments)
+    defaults = [a for a in f.arguments if a.default is not None]
+    yield {
+        "oid": f.id,
+        "proname": f.name,
+        "pronamespace": f.schema_id,
+        "proowner": f.owner_id,
+        "proacl": acl_texts(view, f.acl),
+        "prolang": LANGUAGES[f.language],
+        "procost": 1.0 if f.aggregate else f.cost,
+        "prorows": f.rows * f.returns_set,
+        "provariadic": sum(type_by_oid(a.type_oid).element for a in f.arguments if a.mode == "v"),
+        "prokind": f.kind[0],
+        "prosecdef": f.security == "definer",
+        "proleakproof": f.leakproof,
+        "proisstrict": f.strict,
+        "proretset": f.returns_set,
+        "provolatile": f.volatility,
+        "proparallel": f.parallel[0],
+        "pronargs": len(f.inputs),
+        "pronargdefaults": len(defaults),
+        "prorettype": oid(f.result),
+        "proargtypes": list(map(oid, f.inputs)),
+        "proallargtypes": list(map(oid, f.arguments)) if has_modes else None,
+        "proargmodes": [a.mode for a in f.arguments] if has_modes else None,
+        "proargnames": [a.name for a in f.arguments] if any(a.name for a in f.arguments) else None,
+        "proargdefaults": later(_defaults, defaults) if defaults else None,
+        "prosrc": _source(f),
+        "prosqlbody": later(_standard_body, f) if f.sql_body_kind else None,
+        "proconfig": [f"{name}={value}" for name, value in f.settings] or None,
+    }
 
 
-def stored_aggregates(builtins: Builtins, view: View) -> Iterator[Row]:
-    """List the pg_aggregate rows of user-defined aggregates."""
+def stored_aggregates(builtins: Builtins) -> Sections:
+    """Return the pg_aggregate rows of user-defined aggregates."""
 
     def oid(callee: Callee | None) -> int:
         return callee.function_id or builtins.oid_by_name(callee.name) if callee else 0
 
-    for function in view.catalog.functions(view.info.database_id):
+    def rows(view: View, function: FunctionDesc) -> Iterator[Row]:
         if desc := function.aggregate:
             yield {
                 "aggfnoid": function.id,
@@ -98,6 +99,8 @@ def stored_aggregates(builtins: Builtins, view: View) -> Iterator[Row]:
                 "aggtranstype": desc.state_oid,
                 "agginitval": desc.start,
             }
+
+    return each(FunctionDesc)(rows)
 
 
 def data_type_columns(view: View, argument: ArgumentDesc | ColumnDesc, prefix: str = "") -> Row:
@@ -116,43 +119,43 @@ def data_type_columns(view: View, argument: ArgumentDesc | ColumnDesc, prefix: s
     }
 
 
-def info_routines(view: View) -> Iterator[Row]:
-    for f in view.catalog.functions(view.info.database_id):
+@each(FunctionDesc)
+def info_routines(view: View, f: FunctionDesc) -> Iterator[Row]:
+    yield {
+        **specific_name(view, "specific", f),
+        **({} if f.procedure else data_type_columns(view, f.result, "type_")),
+        **qualified_name(view, "routine", f),
+        "routine_type": None if f.aggregate else f.kind.upper(),
+        "dtd_identifier": None if f.procedure else "0",
+        "max_dynamic_result_sets": 0,
+        "as_locator": "NO",
+        "is_udt_dependent": "NO",
+        "routine_body": "SQL" if f.language == "sql" else "EXTERNAL",
+        "routine_definition": _source(f),
+        "external_language": f.language.upper(),
+        "parameter_style": "GENERAL",
+        "is_deterministic": "YES" if f.volatility == "i" else "NO",
+        "sql_data_access": "MODIFIES",
+        "is_null_call": None if f.procedure else yes(f.strict),
+        "schema_level_routine": "YES",
+        "security_type": f.security.upper(),
+    }
+
+
+@each(FunctionDesc)
+def info_parameters(view: View, function: FunctionDesc) -> Iterator[Row]:
+    for number, argument in enumerate(function.arguments, 1):
         yield {
-            **specific_name(view, "specific", f),
-            **({} if f.procedure else data_type_columns(view, f.result, "type_")),
-            **qualified_name(view, "routine", f),
-            "routine_type": None if f.aggregate else f.kind.upper(),
-            "dtd_identifier": None if f.procedure else "0",
-            "max_dynamic_result_sets": 0,
+            **specific_name(view, "specific", function),
+            **data_type_columns(view, argument),
+            "ordinal_position": number,
+            "parameter_mode": _MODES[argument.mode.replace("v", "i")],
+            "is_result": "NO",
             "as_locator": "NO",
-            "is_udt_dependent": "NO",
-            "routine_body": "SQL" if f.language == "sql" else "EXTERNAL",
-            "routine_definition": _source(f),
-            "external_language": f.language.upper(),
-            "parameter_style": "GENERAL",
-            "is_deterministic": "YES" if f.volatility == "i" else "NO",
-            "sql_data_access": "MODIFIES",
-            "is_null_call": None if f.procedure else yes(f.strict),
-            "schema_level_routine": "YES",
-            "security_type": f.security.upper(),
+            "dtd_identifier": str(number),
+            "parameter_name": argument.name or None,
+            "parameter_default": argument.default and later(_default, argument),
         }
-
-
-def info_parameters(view: View) -> Iterator[Row]:
-    for function in view.catalog.functions(view.info.database_id):
-        for number, argument in enumerate(function.arguments, 1):
-            yield {
-                **specific_name(view, "specific", function),
-                **data_type_columns(view, argument),
-                "ordinal_position": number,
-                "parameter_mode": _MODES[argument.mode.replace("v", "i")],
-                "is_result": "NO",
-                "as_locator": "NO",
-                "dtd_identifier": str(number),
-                "parameter_name": argument.name or None,
-                "parameter_default": argument.default and _default(view.context, argument),
-            }
 
 
 # --- definitions
@@ -186,6 +189,10 @@ def _default(context: CatalogContext, argument: ArgumentDesc) -> str:
     if text == "NULL" and type_by_oid(argument.type_oid).category != "P":
         return f"NULL::{_type_name(context, argument)}"
     return text
+
+
+def _defaults(context: CatalogContext, arguments: list[ArgumentDesc]) -> str:
+    return ", ".join(_default(context, argument) for argument in arguments)
 
 
 def _argument_default(context: CatalogContext, oid: int, number: int) -> str | None:

@@ -37,7 +37,7 @@ from txndb.sql.catalog.templates import database_or_template
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.functions.lookup import by_name_or_oid
-from txndb.sql.system.functions import relations_by_oid
+from txndb.sql.system.functions import relation_by_oid
 from txndb.sql.types.core import ANY, INT8, REGCLASS, TEXT
 
 _FORKS: Final = ("main", "fsm", "vm", "init")
@@ -81,7 +81,7 @@ def _size(part: str, context: CatalogContext, oid: int, fork: str = "main") -> i
     context = _untracked(context)
     catalog = context.catalog
     here = context.info.database_id
-    named = relations_by_oid(context).get(oid)
+    named = relation_by_oid(context, oid)
     if named is None:
         return None
     if fork not in _FORKS:

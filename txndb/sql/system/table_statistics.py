@@ -6,7 +6,9 @@ from array import array
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
 
 from txndb.errors import SqlError
 from txndb.primitives.datum import Datum
@@ -15,10 +17,10 @@ from txndb.sql.catalog.acl.lists import SELECT
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, column_type
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.statistics import ColumnStatistics, TableSummary, has_histogram
-from txndb.sql.catalog.virtual import CatalogContext, Rows, SessionInfo
+from txndb.sql.catalog.virtual import CatalogContext, RowRequest, SessionInfo, VirtualTable
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.objects import index_attribute_names, schema_name
-from txndb.sql.system.relations import Relation, Row, View
+from txndb.sql.system.relations import Row, View
 from txndb.sql.types import text_formatter
 from txndb.sql.types.context import SEQUENTIAL, ScanTarget
 from txndb.sql.types.core import INT8, OID, TIMESTAMPTZ
@@ -259,27 +261,30 @@ def _sizes(table: TableDesc, summary: TableSummary) -> Iterator[tuple[int, tuple
                 yield index.oid, (-(-size_bytes // PAGE_BYTES), _real(entries))
 
 
-def with_sizes(pg_class: Relation, rows: Rows) -> Rows:
-    """Wrap the row function of pg_class so that it fills in `relpages` and `reltuples` from the table statistics.
-
-    The other columns are cached with the catalog version, but these two can change while the catalog does not.
-    """
+def with_sizes(pg_class: VirtualTable) -> VirtualTable:
+    """Return pg_class with `relpages` and `reltuples` filled in. They can change while the catalog does not."""
     at = [column.name for column in pg_class.columns].index("relpages")
 
-    def sized(catalog: Catalog, info: SessionInfo) -> Iterable[tuple[Datum, ...]]:
-        plain = rows(catalog, info)
-        reader = _reader(info)
-        key = ("pg_class sizes", info.database_id, len(pg_class.columns))
-        cached: Any = catalog.derived.get(key)
-        if reader is None and cached and cached[0] is plain and cached[1] == info.statistics.revision:
-            return cached[2]  # type: ignore[no-any-return]
-        tables = catalog.tables(info.database_id)
+    def sized(
+        catalog: Catalog, info: SessionInfo, rows: Iterable[tuple[Datum, ...]]
+    ) -> list[tuple[Datum, ...]]:
+        rows = list(rows)
+        table_ids = {table_id for row in rows for table_id in catalog.ids_under(row[0])}
         sizes = dict(
-            one for table in tables for one in _sizes(table, info.statistics.summary(table.id, reader))
+            size
+            for table in map(catalog.descriptors.get, table_ids)
+            if isinstance(table, TableDesc)
+            for size in _sizes(table, info.statistics.summary(table.id, _reader(info)))
         )
-        made = [(*row[:at], *sizes[row[0]], *row[at + 2 :]) if row[0] in sizes else row for row in plain]
-        if reader is None:
-            catalog.derived[key] = plain, info.statistics.revision, made
-        return made
+        return [(*row[:at], *sizes[row[0]], *row[at + 2 :]) if row[0] in sizes else row for row in rows]
 
-    return sized
+    def scan(catalog: Catalog, info: SessionInfo, request: RowRequest) -> Iterator[list[tuple[Datum, ...]]]:
+        assert pg_class.scan is not None
+        batches = pg_class.scan(catalog, info, request)
+        if request.needed is None or at in request.needed or at + 1 in request.needed:
+            return map(partial(sized, catalog, info), batches)
+        return batches
+
+    return replace(
+        pg_class, rows=lambda catalog, info: sized(catalog, info, pg_class.rows(catalog, info)), scan=scan
+    )

@@ -10,7 +10,6 @@ from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.descriptors import (
     ForeignKeyDesc,
     FunctionDesc,
-    SequenceDesc,
     TableDesc,
     TriggerDesc,
     ViewDesc,
@@ -20,8 +19,10 @@ from txndb.sql.catalog.signatures import qualified
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.system.builtin import function_oid
+from txndb.sql.system.lookup import find_row
 from txndb.sql.system.objects import schema_name
 from txndb.sql.system.relations import Row, View
+from txndb.sql.system.sections import each, later
 from txndb.sql.types.text.strings import quote_ident, quote_literal
 
 _BITS: Final = {
@@ -41,28 +42,22 @@ _DEFERRALS: Final = {
 }
 
 
-def _triggers(source: View | CatalogContext) -> Iterator[tuple[TableDesc | ViewDesc, TriggerDesc]]:
-    for owner in source.catalog.relations(source.info.database_id):
-        if not isinstance(owner, SequenceDesc):
-            yield from ((owner, trigger) for trigger in owner.triggers)
+def _disabled_keys(catalog: Catalog, table: TableDesc) -> Iterator[tuple[int, ForeignKeyDesc]]:
+    """Yield the trigger's oid and the key for each foreign key whose enforcement is disabled on a table."""
+    tables = catalog.tables(table.database_id) if table.disabled_key_ids else ()
+    keys = {key.id: key for one in tables for key in one.foreign_keys}
+    for place, key_id in enumerate(table.disabled_key_ids):
+        if key_id in keys:
+            yield disabled_key_part(table, place).id, keys[key_id]
 
 
-def _disabled_keys(source: View | CatalogContext) -> Iterator[tuple[int, TableDesc, ForeignKeyDesc]]:
-    """Yield (trigger oid, table, foreign key) for each foreign key whose enforcement is disabled on a table."""
-    tables = source.catalog.tables(source.info.database_id)
-    keys = {key.id: key for table in tables for key in table.foreign_keys}
-    for table in tables:
-        for place, key_id in enumerate(table.disabled_key_ids):
-            if key_id in keys:
-                yield disabled_key_part(table, place).id, table, keys[key_id]
+@each(TableDesc)
+def _key_triggers(view: View, table: TableDesc) -> Iterator[Row]:
+    """List one internal trigger for each foreign key that is disabled on a table.
 
-
-def pg_trigger(view: View) -> Iterator[Row]:
-    """List the user-defined triggers, plus one internal trigger for each foreign key that is disabled on a table.
-
-    Foreign keys otherwise have no rows here. The extra rows let psql show that they are disabled.
+    Foreign keys otherwise have no rows here. These rows let psql show that they are disabled.
     """
-    for oid, table, key in _disabled_keys(view):
+    for oid, key in _disabled_keys(view.catalog, table):
         yield {
             "oid": oid,
             "tgrelid": table.id,
@@ -72,7 +67,11 @@ def pg_trigger(view: View) -> Iterator[Row]:
             "tgisinternal": True,
             "tgconstraint": key.id,
         }
-    for owner, t in _triggers(view):
+
+
+@each(TableDesc | ViewDesc)
+def _user_triggers(view: View, owner: TableDesc | ViewDesc) -> Iterator[Row]:
+    for t in owner.triggers:
         yield {
             "oid": t.id,
             "tgrelid": owner.id,
@@ -87,10 +86,13 @@ def pg_trigger(view: View) -> Iterator[Row]:
             "tgnargs": len(t.arguments),
             "tgattr": [position + 1 for position in t.columns],
             "tgargs": b"".join(argument.encode() + b"\0" for argument in t.arguments),
-            "tgqual": t.when and definition_sql(view.context, t.when, owner),
+            "tgqual": t.when and later(definition_sql, t.when, owner),
             "tgoldtable": t.old_table or None,
             "tgnewtable": t.new_table or None,
         }
+
+
+pg_trigger = _key_triggers + _user_triggers
 
 
 def _timing(trigger: TriggerDesc) -> str:
@@ -113,17 +115,18 @@ def _trigger_names(view: View, owner: TableDesc | ViewDesc, trigger: TriggerDesc
     }
 
 
-def info_triggers(view: View) -> Iterator[Row]:
+@each(TableDesc | ViewDesc)
+def info_triggers(view: View, owner: TableDesc | ViewDesc) -> Iterator[Row]:
     """Yield a row for each trigger event except TRUNCATE."""
-    order: Counter[tuple[int, str, str, bool]] = Counter()
-    for owner, t in _triggers(view):
+    order: Counter[tuple[str, str, bool]] = Counter()
+    for t in owner.triggers:
         for event in (event for event in t.events if event != "TRUNCATE"):
-            order[kind := (owner.id, event, t.timing, t.for_each_row)] += 1
+            order[kind := (event, t.timing, t.for_each_row)] += 1
             yield {
                 **_trigger_names(view, owner, t),
                 "event_manipulation": event,
                 "action_order": order[kind],
-                "action_condition": t.when and definition_sql(view.context, t.when, owner),
+                "action_condition": t.when and later(definition_sql, t.when, owner),
                 "action_statement": _action(view.catalog, t, ("public",)),
                 "action_orientation": "ROW" if t.for_each_row else "STATEMENT",
                 "action_timing": _timing(t),
@@ -132,22 +135,30 @@ def info_triggers(view: View) -> Iterator[Row]:
             }
 
 
-def info_triggered_update_columns(view: View) -> Iterator[Row]:
-    for owner, t in _triggers(view):
+@each(TableDesc | ViewDesc)
+def info_triggered_update_columns(view: View, owner: TableDesc | ViewDesc) -> Iterator[Row]:
+    for t in owner.triggers:
         for column in (column for column in owner.columns if column.position in t.columns):
             yield {**_trigger_names(view, owner, t), "event_object_column": column.name}
 
 
-def trigger_definition(context: CatalogContext, oid: int, pretty: bool = False) -> str | None:
-    """Return the CREATE TRIGGER statement of a trigger."""
-    found = next((pair for pair in _triggers(context) if pair[1].id == oid), None)
-    if found is None:
-        for _, table, key in (one for one in _disabled_keys(context) if one[0] == oid):
-            events = " OR ".join(_KEY_EVENTS)
-            name = qualified(context.catalog, table, context.info.search_path)
-            return f"CREATE CONSTRAINT TRIGGER {quote_ident(key.name)} AFTER {events} ON {name} FOR EACH ROW"
+def trigger_definition_by_oid(context: CatalogContext, oid: int, pretty: bool = False) -> str | None:
+    """Implement pg_get_triggerdef."""
+    if (row := find_row(context, "pg_trigger", oid=oid)) is None:
         return None
-    (owner, t) = found
+    owner = context.catalog.by_id(row["tgrelid"])
+    assert isinstance(owner, TableDesc | ViewDesc)
+    if row["tgisinternal"]:
+        events = " OR ".join(_KEY_EVENTS)
+        name = qualified(context.catalog, owner, context.info.search_path)
+        return f"CREATE CONSTRAINT TRIGGER {quote_ident(row['tgname'])} AFTER {events} ON {name} FOR EACH ROW"
+    return trigger_definition(context, owner, next(one for one in owner.triggers if one.id == oid), pretty)
+
+
+def trigger_definition(
+    context: CatalogContext, owner: TableDesc | ViewDesc, t: TriggerDesc, pretty: bool = False
+) -> str:
+    """Return the CREATE TRIGGER statement of a trigger."""
     path = context.info.search_path
     names = {column.position: quote_ident(column.name) for column in owner.columns}
     columns = f" OF {', '.join(names[position] for position in t.columns)}" * bool(t.columns)

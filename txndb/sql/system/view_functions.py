@@ -12,7 +12,7 @@ from txndb.primitives.datum import Datum
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.information_schema import size_columns
-from txndb.sql.system.lookup import rows_by
+from txndb.sql.system.lookup import find_row
 from txndb.sql.system.relations import Relation, Row, read_relations
 from txndb.sql.types.core import ANY, INT2, INT4, NAME, OID, RECORD, TEXT, type_by_oid
 from txndb.sql.types.postgres_versions import BY_MAJOR, POSTGRES_15
@@ -72,7 +72,7 @@ def _beneath_domain(
 
 
 def _index_position(context: CatalogContext, index_oid: int, attnum: int) -> int | None:
-    index = rows_by(context, "pg_index", "indexrelid").get((index_oid,))
+    index = find_row(context, "pg_index", indexrelid=index_oid)
     attnums: list[int] = index["indkey"] if index else []
     return attnums.index(attnum) + 1 if attnum in attnums else None
 

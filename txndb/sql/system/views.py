@@ -6,85 +6,107 @@ from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 
 from txndb.encoding.values import Interval
-from txndb.sql.binder.printing import view_sql
+from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.acl.lists import SELECT, USAGE
-from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, TableDesc, ViewDesc
 from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.catalog.setting_descriptions import describe_setting
 from txndb.sql.catalog.tablespaces import tablespace_name
-from txndb.sql.system.objects import index_definition, schema_name
+from txndb.sql.system.objects import index_definition, schema_name, view_text
 from txndb.sql.system.relations import Row, View
+from txndb.sql.system.sections import each, later, whole
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.zonenames import ABBREVIATIONS, CHANGING, DAYLIGHT_SAVING
 from txndb.sql.types.zones import named_zones, zone_by_name
 
 
-def pg_tables(view: View) -> Iterator[Row]:
-    owner = role_name(view.catalog, ROOT_ROLE_ID)
+@whole
+def _system_tables(view: View) -> Iterator[Row]:
     for relation in view.relations:
         if relation.kind == "r":
-            yield {"schemaname": relation.schema, "tablename": relation.name, "tableowner": owner}
-    for table in view.catalog.tables(view.info.database_id):
-        if table.query:
-            continue
-        yield {
-            "schemaname": schema_name(view, table.schema_id),
-            "tablename": table.name,
-            "tableowner": role_name(view.catalog, table.owner_id),
-            "hasindexes": table.has_primary_key or bool(table.indexes),
-            "tablespace": tablespace_name(view.catalog, table),
-            "hasrules": False,
-            "hastriggers": bool(table.triggers or table.foreign_keys or view.catalog.is_referenced(table.id)),
-            "rowsecurity": table.row_security,
-        }
+            yield {
+                "schemaname": relation.schema,
+                "tablename": relation.name,
+                "tableowner": role_name(view.catalog, ROOT_ROLE_ID),
+            }
 
 
-def pg_views(view: View) -> Iterator[Row]:
-    owner = role_name(view.catalog, ROOT_ROLE_ID)
+@each(TableDesc)
+def _stored_table(view: View, table: TableDesc) -> Iterator[Row]:
+    if table.query:
+        return
+    yield {
+        "schemaname": schema_name(view, table.schema_id),
+        "tablename": table.name,
+        "tableowner": role_name(view.catalog, table.owner_id),
+        "hasindexes": table.has_primary_key or bool(table.indexes),
+        "tablespace": tablespace_name(view.catalog, table),
+        "hasrules": False,
+        "hastriggers": bool(table.triggers or table.foreign_keys or view.catalog.is_referenced(table.id)),
+        "rowsecurity": table.row_security,
+    }
+
+
+pg_tables = _system_tables + _stored_table
+
+
+@whole
+def _system_views(view: View) -> Iterator[Row]:
     for relation in view.relations:
         if relation.kind == "v":
-            yield {"schemaname": relation.schema, "viewname": relation.name, "viewowner": owner}
-    for found in view.catalog.views(view.info.database_id):
+            yield {
+                "schemaname": relation.schema,
+                "viewname": relation.name,
+                "viewowner": role_name(view.catalog, ROOT_ROLE_ID),
+            }
+
+
+@each(ViewDesc)
+def _stored_view(view: View, found: ViewDesc) -> Iterator[Row]:
+    yield {
+        "schemaname": schema_name(view, found.schema_id),
+        "viewname": found.name,
+        "viewowner": role_name(view.catalog, found.owner_id),
+        "definition": later(view_text, found),
+    }
+
+
+pg_views = _system_views + _stored_view
+
+
+@each(TableDesc)
+def pg_matviews(view: View, table: TableDesc) -> Iterator[Row]:
+    if table.query:
         yield {
-            "schemaname": schema_name(view, found.schema_id),
-            "viewname": found.name,
-            "viewowner": role_name(view.catalog, found.owner_id),
-            "definition": f" {view_sql(view.context, found)};",
+            "schemaname": schema_name(view, table.schema_id),
+            "matviewname": table.name,
+            "matviewowner": role_name(view.catalog, table.owner_id),
+            "hasindexes": bool(table.indexes),
+            "tablespace": tablespace_name(view.catalog, table),
+            "ispopulated": table.populated,
+            "definition": later(view_text, table),
         }
 
 
-def pg_matviews(view: View) -> Iterator[Row]:
-    for table in view.catalog.tables(view.info.database_id):
-        if table.query:
-            yield {
-                "schemaname": schema_name(view, table.schema_id),
-                "matviewname": table.name,
-                "matviewowner": role_name(view.catalog, table.owner_id),
-                "hasindexes": bool(table.indexes),
-                "tablespace": tablespace_name(view.catalog, table),
-                "ispopulated": table.populated,
-                "definition": f" {view_sql(view.context, table)};",
-            }
-
-
-def pg_indexes(view: View) -> Iterator[Row]:
-    for table in view.catalog.tables(view.info.database_id):
-        schema = schema_name(view, table.schema_id)
-        for index in table.named_indexes:
-            yield {
-                "schemaname": schema,
-                "tablename": table.name,
-                "indexname": index.name,
-                "tablespace": tablespace_name(view.catalog, table, index),
-                "indexdef": index_definition(view.context, table, index, schema),
-            }
+@each(TableDesc)
+def pg_indexes(view: View, table: TableDesc) -> Iterator[Row]:
+    schema = schema_name(view, table.schema_id)
+    for index in table.named_indexes:
+        yield {
+            "schemaname": schema,
+            "tablename": table.name,
+            "indexname": index.name,
+            "tablespace": tablespace_name(view.catalog, table, index),
+            "indexdef": later(index_definition, table, index, schema),
+        }
 
 
 def pg_sequences(view: View) -> Iterator[Row]:
     """List the sequences. The last value is shown to roles that may use or read the sequence."""
     may = view.info.acl_checker(view.catalog)
     for sequence in view.catalog.sequences(view.info.database_id):
+        yield_point(5)
         yield {
             "schemaname": schema_name(view, sequence.schema_id),
             "sequencename": sequence.name,
@@ -102,10 +124,10 @@ def pg_sequences(view: View) -> Iterator[Row]:
         }
 
 
-def pg_statio_user_tables(view: View) -> Iterator[Row]:
+@each(TableDesc)
+def pg_statio_user_tables(view: View, table: TableDesc) -> Iterator[Row]:
     """List the tables. Their I/O counters are not collected."""
-    for table in view.catalog.tables(view.info.database_id):
-        yield {"relid": table.id, "schemaname": schema_name(view, table.schema_id), "relname": table.name}
+    yield {"relid": table.id, "schemaname": schema_name(view, table.schema_id), "relname": table.name}
 
 
 pg_statio_all_tables = pg_statio_user_tables

@@ -102,6 +102,10 @@ class AclChecker:
         found = self._reached(Membership.is_inherited_by)
         return [*found, PUBLIC] if found or self.role_id == PUBLIC else []
 
+    @cached_property
+    def _grantee_ids(self) -> frozenset[int]:
+        return frozenset(self.grantees)
+
     def is_member(self, role_id: int) -> bool:
         return self.superuser or role_id in self.memberships
 
@@ -115,7 +119,7 @@ class AclChecker:
 
     def acts_for(self, role_id: int) -> bool:
         """Return whether this role has the privileges of the given role."""
-        return self.superuser or role_id in self.grantees
+        return self.superuser or role_id in self._grantee_ids
 
     def administers(self, role_id: int) -> bool:
         return self.superuser or any(
@@ -166,7 +170,9 @@ class AclChecker:
 
     def given(self, acl: Acl, *, options: bool = False) -> str:
         """Return the privilege letters that an ACL grants to this role, or with `options` its grant options."""
-        return "".join(i.options if options else i.privileges for i in acl if i.grantee_id in self.grantees)
+        return "".join(
+            i.options if options else i.privileges for i in acl if i.grantee_id in self._grantee_ids
+        )
 
     def privileges(self, found: Securable, *, options: bool = False) -> str:
         """Return the role's privilege letters, or grant options, on a whole object."""
@@ -177,7 +183,9 @@ class AclChecker:
         if options:
             return held
         held += MAINTAIN * (kind == "table" and self.owns(found))
-        return held + "".join(on.get(kind, "") for role_id, on in _ON_ALL.items() if role_id in self.grantees)
+        return held + "".join(
+            on.get(kind, "") for role_id, on in _ON_ALL.items() if role_id in self._grantee_ids
+        )
 
     def has(self, found: Securable, any_of: str) -> bool:
         return self.superuser or not set(any_of).isdisjoint(self.privileges(found))

@@ -9,7 +9,6 @@ The planner ensures that bounds, filters and limits here contain nothing volatil
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from functools import partial
 from itertools import compress
 from typing import Final, TypeVar
 
@@ -19,8 +18,6 @@ from txndb.encoding.rows import count_rows, join_pages, join_rows, rows_apart
 from txndb.errors import SqlError
 from txndb.primitives.datum import Datum
 from txndb.releases.versions import Since
-from txndb.sql.bridge import interruptible
-from txndb.sql.catalog.virtual import VirtualTable, session_of
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import PAUSE_ROWS, REQUEST_ROWS, Bindings, ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows, skipping
@@ -415,44 +412,3 @@ async def scan_spans(x: ExecContext, spans: Sequence[Span], options: ScanOptions
     lock, limit, reverse, program = options
     async for pairs in x.view.scan(*spans[0], lock=lock, limit=limit, reverse=reverse, program=program):
         yield [0] * len(pairs), pairs
-
-
-class VirtualScan(Operator):
-    """Emits the rows of a virtual table."""
-
-    table: VirtualTable
-
-    async def collect(self, x: ExecContext) -> Rows:
-        info = session_of(x.env).info
-        if self.table.fetch is not None:
-            return await self.table.fetch(x.catalog.tracking(None))
-        if self.table.of_cluster:
-            info.survey = await info.backend.sessions.survey()
-        if self.table.of_sequences:
-            sequences = list(x.catalog.tracking(None).sequences(info.database_id))
-            info.last_values = await session_of(x.env).sequences.last_values(sequences)
-        # A query of the catalog adds nothing to the read set (rule D10).
-        if self.table.may_wait:
-            return list(await interruptible(partial(self.table.rows, x.catalog.tracking(None), info)))
-        return [tuple(r) for r in self.table.rows(x.catalog.tracking(None), info)]
-
-
-class StoredVirtualScan(Operator):
-    """Emits the rows of a virtual table that also has rows in storage, such as pg_largeobject."""
-
-    table: VirtualTable
-    required_oid: Callable[[Row, Sequence[Datum], EvalContext], Row]
-    """Computes the oid that the first column must have, if the query asks for one."""
-
-    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        assert self.table.stored_rows is not None
-        async for rows in VirtualScan(self.table).batches(x):
-            yield rows
-        oids = self.required_oid((), x.params, x.env)
-        if None not in oids:
-            info = session_of(x.env).info
-            async for rows in self.table.stored_rows(
-                x.catalog.tracking(None), info, x.view, next(iter(oids), None)
-            ):
-                yield rows
-                await x.yield_to_loop(len(rows))

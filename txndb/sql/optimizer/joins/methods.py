@@ -321,9 +321,9 @@ class JoinMethods:
         """
         node = relation.node
         rows = max(1.0, left.rows * min(1.0, wanted.fraction * costs.EARLY_STOP_RISK))
-        if relation.bit in self._plain_tables or isinstance(
-            node, lo.VirtualScan | lo.FunctionScan | lo.ValuesRows
-        ):
+        if relation.bit in self._plain_tables or isinstance(node, lo.FunctionScan | lo.ValuesRows):
+            return None
+        if isinstance(node, lo.VirtualScan) and not node.table.rows_per_key:
             return None
         if rows * costs.KEY > relation.plan.cost + self._context.penalty("hashjoin"):
             return None
@@ -409,12 +409,14 @@ def _batch_size(rows: float) -> float:
 
 
 def seeks(node: ph.Physical, params: set[int]) -> bool:
-    """Whether any of the parameters bounds an index scan in the plan, or prunes partitions."""
+    """Whether any of the parameters bounds an index scan in the plan, prunes partitions, or is a virtual key."""
     exprs: Sequence[Expr] = ()
     if isinstance(node, ph.IndexScan):
         exprs = node.bounds.exprs() if node.combination is None else node.combination.exprs()
     elif isinstance(node, ph.AppendRows) and node.pruning is not None:
         exprs = node.pruning.values
+    elif isinstance(node, ph.VirtualRows):
+        exprs = [value for key in node.keys if key.column in node.table.rows_per_key for value in key.values]
     uses_param = any(
         isinstance(part, Param) and part.index in params for expr in exprs for part in walk(expr)
     )

@@ -23,6 +23,7 @@ from txndb.sql.plan.logical import (
     Scan,
     SetOp,
     Shared,
+    VirtualScan,
     exprs_of,
     is_volatile_plan,
 )
@@ -39,7 +40,7 @@ def _used_columns(exprs: Iterable[Expr]) -> set[int]:
 
 def _prune(node: Logical, needed: set[int]) -> Logical:
     match node:
-        case Scan():
+        case Scan() | VirtualScan():
             return msgspec.structs.replace(
                 node, needed=frozenset(needed & {column.id for column in node.columns})
             )

@@ -1,0 +1,169 @@
+"""The cache of system rows gives the rows that are built from scratch, and builds only those that a query needs."""
+
+import asyncio
+import random
+from itertools import chain
+
+import pytest
+from msgspec.structs import replace
+
+from tests.sql.system.random_ddl import SETUP, random_statement
+from tests.support.sql.harness import Database, outcome, rows, run_async
+from txndb.memory.budget import MemoryKind
+from txndb.sql import bridge
+from txndb.sql.catalog.virtual import RowRequest
+from txndb.sql.system import pieces, row_cache
+from txndb.sql.types.core import NAME, OID
+
+PATHS = (("public",), ("s0", "s1"), ("s1", "s0"), ())
+ROUNDS = 8
+STATEMENTS_PER_ROUND = 8
+
+
+def scanned(table, catalog, info, keys=None):
+    return list(chain.from_iterable(table.scan(catalog, info, RowRequest(keys or {}))))
+
+
+def check_table(table, catalog, info, chance):
+    """Compare a table's scans by key, and then its full scan, with the rows that are built from scratch."""
+    expected = list(table.rows(catalog, info))
+    others = [at for at, column in enumerate(table.columns) if column.type_oid in (OID.oid, NAME.oid)]
+    for at in [*table.rows_per_key, *chance.sample(others, min(1, len(others)))]:
+        by_value = {}
+        for row in expected[-150:]:  # The users' objects come last.
+            by_value.setdefault(row[at], row)
+        by_value.pop(None, None)
+        for value in chance.sample(list(by_value), min(4, len(by_value))):
+            other = chance.choice(list(table.rows_per_key) or [at])
+            keys = {at: {value}, other: {by_value[value][other], expected[-1][other]} - {None}}
+            for wanted in ({at: {value}}, keys):
+                matching = expected
+                for column, values in wanted.items():
+                    matching = [row for row in matching if row[column] in values]
+                assert scanned(table, catalog, info, wanted) == matching, (table.name, wanted)
+    assert scanned(table, catalog, info) == expected, table.name
+
+
+async def context_of(session):
+    async with session.current_names():
+        context = session.context.functions
+        return replace(context, catalog=context.catalog.tracking(None))
+
+
+@pytest.mark.parametrize("seed", [0, 1])
+def test_cached_rows_equal_those_built_from_scratch(seed):
+    chance = random.Random(seed)
+
+    async def scenario():
+        database = Database()
+        open_session = database.postgres18_session if seed % 2 else database.session
+        writer, reader = await open_session(), await open_session()
+        assert not (await outcome(writer, SETUP)).error
+        for _ in range(ROUNDS):
+            await writer.execute("BEGIN")
+            for _ in range(STATEMENTS_PER_ROUND):
+                if (await outcome(writer, f"SAVEPOINT p; {random_statement(chance)}")).error:
+                    await writer.execute("ROLLBACK TO p")
+            contexts = [await context_of(writer), await context_of(reader)]
+            await writer.execute(chance.choice(["COMMIT", "COMMIT", "ROLLBACK"]))
+            path = chance.choice(PATHS)
+            for context in contexts[: chance.choice([1, 1, 2])]:
+                role = chance.choice([context.catalog.role("root"), *context.catalog.roles()])
+                info = replace(context.info, role_id=role.id, search_path=chance.choice([path, PATHS[0]]))
+                for table in context.virtual.tables(info.postgres):
+                    if table.scan is not None:
+                        check_table(table, context.catalog, info, chance)
+
+    run_async(scenario())
+
+
+@pytest.fixture
+def built(monkeypatch):
+    """Return a list that gets the name of each object whose rows the cache builds."""
+    names = []
+    keep_piece = row_cache.RowCache.keep_piece
+
+    def note(cache, shelf, catalog, object_id, piece):
+        names.append(piece.owner.name)
+        keep_piece(cache, shelf, catalog, object_id, piece)
+
+    monkeypatch.setattr(row_cache.RowCache, "keep_piece", note)
+    return names
+
+
+async def tenants(database, count=12):
+    session = await database.session()
+    tables = "; ".join(f"CREATE TABLE t{n} (id int PRIMARY KEY, a int DEFAULT 0 CHECK (a >= 0))" for n in range(count))
+    assert not (await outcome(session, f"CREATE ROLE guest; {tables}")).error
+    return session
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT column_default FROM information_schema.columns WHERE (table_schema, table_name) = ('public', 't1')",
+        """SELECT attname, pg_get_expr(adbin, adrelid) FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
+        LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum WHERE relname ~ '^(t1)$'""",
+        """SELECT pg_get_constraintdef(oid), obj_description(oid, 'pg_constraint'),
+        (SELECT count(*) FROM pg_depend WHERE objid = c.oid) FROM pg_constraint c WHERE conrelid = 't1'::regclass""",
+    ],
+    ids=["filter", "join", "functions and subquery"],
+)
+def test_query_about_one_table_builds_only_its_rows(built, query):
+    async def scenario():
+        assert await rows(await tenants(Database()), query)
+
+    run_async(scenario())
+    assert set(built) == {"t1"}
+
+
+def test_rows_are_shared_and_ddl_rebuilds_only_those_of_what_it_changed(built, monkeypatch):
+    query = "SELECT count(*) FROM information_schema.columns WHERE ordinal_position < 3 AND table_name LIKE 't_'"
+    monkeypatch.delattr(pieces.Reader, "printed")  # The query does not read the defaults.
+
+    async def scenario():
+        session = await tenants(Database())
+        assert await rows(session, query) == [(20,)]
+        built.clear()
+        await outcome(session, "GRANT SELECT (a) ON t1 TO guest; SET ROLE guest; SET search_path = ''")
+        assert await rows(session, query) == [(1,)]
+
+    run_async(scenario())
+    assert built == ["t1"]
+
+
+def test_rows_count_towards_the_budget_and_give_way_to_other_memory():
+    query = "SELECT count(*) FROM pg_attribute WHERE attname = 'a'"
+    shown = "SELECT bytes FROM txndb_internal.memory WHERE kind = 'catalog rows'"
+
+    async def scenario():
+        database = Database()
+        session = await tenants(database)
+        budget = database.services.budget
+        assert await rows(session, query) == [(12,)]
+        assert await rows(session, shown) == [(budget.bytes_by_kind[MemoryKind.CATALOG_ROWS],)]
+        other = budget.open(MemoryKind.VALUE, None)
+        other.pin(budget.spill_above_bytes)
+        assert await rows(session, query) == [(12,)]
+        assert budget.bytes_by_kind[MemoryKind.CATALOG_ROWS] == 0
+
+    run_async(scenario())
+
+
+def test_building_rows_can_be_canceled_and_keeps_its_progress(built, monkeypatch):
+    monkeypatch.setattr(bridge, "STATEMENT_TURN_STEPS", 10)
+    monkeypatch.setattr(bridge._BridgeGreenlet, "next_turn", 10)
+    query = "SELECT count(*) FROM pg_index"
+
+    async def scenario():
+        session = await tenants(Database())
+        running = asyncio.ensure_future(outcome(session, query))
+        while not built:
+            await asyncio.sleep(0)
+        session.cancel()
+        assert (await running).error == "57014"
+        assert len(built) < 12
+        assert await rows(session, query) == [(12,)]
+
+    run_async(scenario())
+    assert len(built) == 12
