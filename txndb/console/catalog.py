@@ -40,9 +40,12 @@ class CatalogReader:
         return self._catalog
 
     async def _load(self) -> None:
+        """Read only the descriptors that have changed since the newest catalog that the node has in memory."""
+        known = self._node.sql.leases.last_catalog()
+        if known is None or known.version < self._catalog.version:
+            known = self._catalog
         now = self._node.snapshot()
-        if (version := await read_version(now)) != self._catalog.version:
-            self._catalog = await load_catalog(now, version)
+        self._catalog = await load_catalog(now, max(known.version, await read_version(now)), known)
 
     async def sizes(self) -> dict[int, TableSize]:
         """Return the sizes of all tables that have been measured, by id, as `pg_total_relation_size` measures them."""
