@@ -451,7 +451,7 @@ def session_of(env: EvalContext) -> CatalogContext:
 def untracked(fn: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap a SQL function `fn(env, *args)` so that its catalog look-ups cause no conflicts with DDL (rule D10).
 
-    The function must never wait, because the session's catalog is swapped for an untracked one during the call.
+    The function may pause, but must run no statement, because the session's catalog is swapped during the call.
     """
 
     def call(env: EvalContext, *args: Datum) -> Datum:

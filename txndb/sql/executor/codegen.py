@@ -77,8 +77,11 @@ from txndb.sql.types.core import (
     INT8,
     INTEGER_OIDS,
     MULTIRANGE_TYPES,
+    NAME,
     NUMERIC,
+    OID,
     RECORD,
+    REG_OIDS,
     TEXT,
     UUID,
     SqlType,
@@ -106,8 +109,9 @@ SMALL_NODES: Final = 12
 LIST_ITEMS_MAX: Final = 64
 """Longer lists of operands, values or CASE arms are regrouped."""
 _COMPARISONS_PER_STEP: Final = 32
-_PLAIN_OIDS: Final = (TEXT.oid, UUID.oid, DATE.oid)
-"""Some types whose values Python compares as SQL does."""
+_IDENTIFIER_OIDS: Final = frozenset((OID.oid, *REG_OIDS))
+_PLAIN_FAMILIES: Final = (INTEGER_OIDS, _IDENTIFIER_OIDS, {TEXT.oid, NAME.oid}, {UUID.oid}, {DATE.oid})
+"""Some sets of types whose values Python compares with each other as SQL does."""
 _STRUCTURED_OIDS: Final = frozenset(oid for oid, one in DEFINITIONS.items() if one.has_many_parts)
 _MATCHES: Final = words("~~ !~~ ~~* !~~* ~ !~ ~* !~*")
 """The only operators with a template of source that have yield points."""
@@ -510,12 +514,11 @@ class Codegen:
         is_short = isinstance(expr.array, MakeArray) and len(expr.array.items) <= LIST_ITEMS_MAX
         if is_unbounded(left) or not is_short:
             require_yield_points()
-        alike = left.oid == expr.array.type.element or {left.oid, expr.array.type.element} <= {*INTEGER_OIDS}
+        oids = {left.oid, expr.array.type.element}
         if (
             expr.name == ("<>" if expr.all else "=")
-            and alike
-            and not left.is_nondeterministic
-            and (left.oid in INTEGER_OIDS or left.oid in _PLAIN_OIDS)
+            and not (left.is_nondeterministic or expr.array.type.is_nondeterministic)
+            and any(oids <= family for family in _PLAIN_FAMILIES)
         ):
             if self.repeats and all(
                 isinstance(node, MakeArray) or _is_fixed(node) for node in walk(expr.array)
@@ -636,6 +639,8 @@ def may_take_long(call: Call) -> bool:
         return call.name in _MATCHES
     if call.cast:
         return call.type.category in ("R", "U", "V") and _may_be_large(call)
+    if call.needs == "session" and any(arg.type.oid in _IDENTIFIER_OIDS for arg in call.args):
+        return True  # It describes an object of the catalog.
     return any(is_unbounded(arg.type) for arg in call.args)
 
 

@@ -99,9 +99,15 @@ def _located(catalog: Catalog, address: Address) -> Location:
 
 
 def _row(source: Location, target: Location, kind: str) -> Row:
-    names = ("classid", "objid", "objsubid", "refclassid", "refobjid", "refobjsubid", "deptype")
-    values = catalog_oid(source[0]), *source[1:], catalog_oid(target[0]), *target[1:], kind
-    return dict(zip(names, values, strict=True))
+    return {
+        "classid": catalog_oid(source[0]),
+        "objid": source[1],
+        "objsubid": source[2],
+        "refclassid": catalog_oid(target[0]),
+        "refobjid": target[1],
+        "refobjsubid": target[2],
+        "deptype": kind,
+    }
 
 
 def _members(builtins: Builtins) -> Iterator[tuple[str, str, int]]:

@@ -22,9 +22,9 @@ from txndb.sql.system.collations import all_collations
 from txndb.sql.system.information_schema import collation_columns, info_columns, is_nullable, size_columns
 from txndb.sql.system.information_schema_acl import has_access
 from txndb.sql.system.objects import qualified_name, specific_name
-from txndb.sql.system.relations import Maker, Row, View
+from txndb.sql.system.relations import CONDITIONS, Maker, Row, View
 from txndb.sql.system.routines import data_type_columns
-from txndb.sql.system.sections import CONDITIONS, Sections, each, later, shown_if
+from txndb.sql.system.sections import Sections, each, later, shown_if
 from txndb.sql.types.core import USER_TYPES, format_type, type_by_oid
 
 

@@ -8,10 +8,11 @@ from typing import Any, Final
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.bridge import is_bridged, uninterruptible
+from txndb.sql.bridge import uninterruptible
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID, TableDesc
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, by_oid
 from txndb.sql.catalog.virtual import CatalogContext, RowRequest
+from txndb.sql.large_values import PAUSING, Pausing
 from txndb.sql.system.relations import Row, no_rows
 
 _SYSTEM_COLUMNS: Final = ("tableoid", "ctid", "xmin", "xmax", "cmin", "cmax")
@@ -27,7 +28,7 @@ def find_rows(context: CatalogContext, relation: str, **key: Datum) -> list[Row]
     names = [column.name for column in table.columns]
     request = RowRequest({names.index(name): (value,) for name, value in key.items()}, ())
     read: partial[list[Any]] = partial(list, table.scan(context.catalog, context.info, request))
-    batches = uninterruptible(read) if is_bridged() else read()  # See `virtual.untracked`.
+    batches = read() if PAUSING.get() is Pausing.YIELDS else uninterruptible(read)
     return [dict(zip(names, row, strict=True)) for batch in batches for row in batch]
 
 

@@ -6,7 +6,6 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cached_property
-from sys import getsizeof
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -19,8 +18,8 @@ from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.executor.spill.sizes import HASH_ENTRY_BYTES, value_bytes
-from txndb.sql.system.relations import Row
-from txndb.sql.system.sections import CONDITIONS, Later
+from txndb.sql.system.relations import CONDITIONS, Row
+from txndb.sql.system.sections import Later
 from txndb.sql.types.core import USER_TYPE_OWNERS
 
 PackedRow = tuple[Datum, ...]
@@ -30,8 +29,10 @@ INPUT_BYTES: Final = 100
 """The memory of one look-up key in `CacheInputs`."""
 _PIECE_BYTES: Final = 350
 _LATER_BYTES: Final = 200
-_ROW_VALUES_BYTES: Final = 64
-"""Most values are constants or belong to a descriptor. This stands for the numbers that a row has of its own."""
+_ROW_BYTES: Final = 110
+"""Most values are constants or belong to a descriptor. This stands for a tuple's header and a row's own numbers."""
+_CONTAINERS: Final = frozenset((list, Later))
+_ROWS_PER_YIELD: Final = 16
 _SHARED_TEXT_LENGTH_MAX: Final = 24
 _ROW_STEPS: Final = 4
 _TEXT_STEPS: Final = 30
@@ -57,7 +58,7 @@ class Printed(NamedTuple):
     size_bytes: int
 
 
-class Piece(msgspec.Struct, eq=False):
+class Piece(msgspec.Struct, eq=False, gc=False):
     """Consecutive rows of a system relation, which all sessions of a database share."""
 
     rows: tuple[PackedRow, ...]
@@ -86,23 +87,34 @@ def piece_of(rows: Iterable[Row], pack: Pack) -> Piece:
     conditions = []
     size = _PIECE_BYTES
     for row in rows:
-        yield_point(_ROW_STEPS)
         conditions.append(row.get(CONDITIONS, ()))
-        values = pack({name: row[name] for name in row if name != CONDITIONS} if conditions[-1] else row)
-        if Later in map(type, values):
+        values = pack(row)
+        own = _own_values(row.values())
+        if own and Later in map(type, own):
             texts += [(len(packed), at, value) for at, value in enumerate(values) if type(value) is Later]
             values = tuple([None if type(value) is Later else value for value in values])
         packed.append(values)
-        size += _row_bytes(values)
-    size += _LATER_BYTES * (len(texts) + sum(map(len, conditions)))
+        size += _row_bytes(values, own)
+        if not len(packed) % _ROWS_PER_YIELD:
+            yield_point(_ROW_STEPS * _ROWS_PER_YIELD)
+    yield_point(_ROW_STEPS * (1 + len(packed) % _ROWS_PER_YIELD))
+    size += _LATER_BYTES * sum(map(len, conditions))
     return Piece(tuple(packed), tuple(texts), tuple(conditions) if any(conditions) else (), size)
 
 
-def _row_bytes(row: PackedRow) -> int:
-    size = getsizeof(row) + _ROW_VALUES_BYTES
-    for value in filter(None, row):
-        if type(value) is list or (type(value) is str and len(value) > _SHARED_TEXT_LENGTH_MAX):
-            size += value_bytes(value)
+def _own_values(values: Iterable[Datum]) -> list[Datum]:
+    """Return the values that are likely to take memory of their own."""
+    return [
+        value
+        for value in filter(None, values)
+        if (len(value) > _SHARED_TEXT_LENGTH_MAX if type(value) is str else type(value) in _CONTAINERS)
+    ]
+
+
+def _row_bytes(row: PackedRow, own: list[Datum]) -> int:
+    size = _ROW_BYTES + 8 * len(row)
+    for value in own:
+        size += _LATER_BYTES if type(value) is Later else value_bytes(value)
     return size
 
 
@@ -157,7 +169,8 @@ class Reader:
     @cached_property
     def _settings(self) -> object:
         info = self._info
-        return info.search_path, info.temporary, info.parameters and info.parameters.show("timezone")
+        zone = info.parameters and info.parameters.show("timezone")
+        return info.search_path, info.temporary, info.role_id, zone  # The role may lack USAGE on a schema.
 
     def printed(self, piece: Piece) -> Printed:
         """Return the rows with their SQL text. The piece's own are used if they were printed in the same way."""
@@ -176,7 +189,7 @@ class Reader:
                 yield_point(_TEXT_STEPS)
                 rows[at] = (*rows[at][:column], text(context), *rows[at][column + 1 :])
         size = _PIECE_BYTES + INPUT_BYTES * len(keys)
-        size += sum(_row_bytes(rows[at]) for at, _, _ in piece.texts)
+        size += sum(_row_bytes(rows[at], _own_values(rows[at])) for at, _, _ in piece.texts)
         return Printed(self._settings, CacheInputs(self._catalog, keys), rows, size)
 
     def visible(self, piece: Piece) -> list[int] | None:

@@ -26,12 +26,13 @@ from txndb.primitives.datum import Datum
 from txndb.sql.catalog.extensions import unlisted_extensions
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo, VirtualColumn
-from txndb.sql.types.core import OID, all_types, type_by_oid
+from txndb.sql.types.core import all_types, type_by_oid
 from txndb.sql.types.postgres_versions import POSTGRES_15, POSTGRES_18, PostgresVersion
 
 FIRST_SYSTEM_ROW_TYPE: Final = 12_000
 """The row types of the system relations have the oids from this one on."""
-_TABLEOID: Final = VirtualColumn("tableoid", OID.oid, True, True)
+CONDITIONS: Final = "(conditions)"
+"""The entry of a row that holds the conditions of `sections.shown_if`. It is not a column."""
 _NOTHING: Final[dict[str, Datum]] = {
     "int": 0,
     "bool": False,
@@ -171,21 +172,22 @@ def _default(column: VirtualColumn) -> Datum:
 
 def packer(relation: Relation) -> Callable[[Row], tuple[Datum, ...]]:
     """Return a function that converts a mapping to the relation's tuple."""
-    slots = {column.name: at for at, column in enumerate(relation.columns)}
-    other_names = dict(relation.other_names)
-    slots |= {other: slots[name] for other, name in relation.other_names if name}
-    template = [_default(column) for column in relation.columns]
-    hidden = (relation.oid,) if relation.kind == "r" else ()
+    template = {column.name: _default(column) for column in relation.columns}
+    if relation.kind == "r":
+        template["tableoid"] = relation.oid
+    width = len(template)
+    template |= dict.fromkeys((CONDITIONS, *(other for other, _ in relation.other_names)))
+    renamed = [(other, name) for other, name in relation.other_names if name]
 
     def pack(row: Row) -> tuple[Datum, ...]:
-        values = template.copy()
-        for name, value in row.items():
-            at = slots.get(name)
-            if at is not None:
-                values[at] = value
-            elif name not in other_names:
-                raise InternalError(f"{relation.schema}.{relation.name} has no column {name}")
-        return (*values, *hidden)
+        values = {**template, **row}
+        if len(values) > len(template):
+            unknown = min(row.keys() - template.keys())
+            raise InternalError(f"{relation.schema}.{relation.name} has no column {unknown}")
+        for other, name in renamed:
+            if other in row:
+                values[name] = row[other]
+        return tuple(values.values())[:width]
 
     return pack
 

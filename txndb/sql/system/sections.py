@@ -12,16 +12,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
 from txndb.sql.catalog.descriptors import Descriptor, RoleDesc, SchemaDesc
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.system.relations import Maker, Row, View
-
-CONDITIONS: Final = "(conditions)"
-"""The entry of a row that holds the conditions of `shown_if`. It is not a column."""
+from txndb.sql.system.relations import CONDITIONS, Maker, Row, View
 
 
 class Later(msgspec.Struct, frozen=True, eq=False, gc=False):

@@ -12,9 +12,9 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualColumn, VirtualTable
 from txndb.sql.system.keys import keys_of
 from txndb.sql.system.pieces import Listing, Pack, PackedRow, piece_of
-from txndb.sql.system.relations import Maker, Relation, Row, View, no_rows, packer, read_relations
+from txndb.sql.system.relations import CONDITIONS, Maker, Relation, Row, View, no_rows, packer, read_relations
 from txndb.sql.system.row_cache import Source
-from txndb.sql.system.sections import CONDITIONS, Later, Sections
+from txndb.sql.system.sections import Later, Sections
 from txndb.sql.types.core import OID
 from txndb.sql.types.postgres_versions import PostgresVersion
 

@@ -45,7 +45,7 @@ from txndb.sql.functions.json_records import ROW_FUNCTIONS, row_reader
 from txndb.sql.functions.lookup import missing, resolve_constructor, resolve_set
 from txndb.sql.functions.registry import PARAMETERS, SET_FUNCTIONS
 from txndb.sql.functions.tablefunc import crosstab
-from txndb.sql.large_values import paced
+from txndb.sql.large_values import paced, pause
 from txndb.sql.parse import ast
 from txndb.sql.parse.lists import UNPADDED_ITEMS_MAX
 from txndb.sql.plan.expr import (
@@ -101,6 +101,7 @@ from txndb.sql.types.representations import ValueKind
 from txndb.sql.types.safeguards import NEVER_COMPARED
 
 INT4_MAX: Final = 2**31 - 1
+_CATALOG_CALL_STEPS: Final = 10
 
 
 def source_namespace() -> Mapping[str, Any]:
@@ -378,6 +379,16 @@ def _as_xml_text(st: BindContext, operand: Expr) -> Expr:
     return coerce(st, operand, TEXT, Coercion.ASSIGNMENT)
 
 
+def _pausing(fn: Callable[..., Datum]) -> Callable[..., Datum]:
+    """Let other tasks run between the calls of a function that describes an object, which may take 100 µs each."""
+
+    def call(context: EvalContext, *values: Datum) -> Datum:
+        pause(_CATALOG_CALL_STEPS)
+        return fn(context, *values)
+
+    return call
+
+
 def _catalog_call(st: BindContext, name: str, args: list[Expr], found: CatalogFunction) -> Expr:
     if found.stored_since:
         st.check_storable(f"function {name}", found.stored_since)
@@ -412,7 +423,7 @@ def _catalog_call(st: BindContext, name: str, args: list[Expr], found: CatalogFu
     elif name == "obj_description" and has_large_object_comments(st.catalog, st.info.database_id):
         st.calls = True  # The call may have to wait for storage.
     elif volatility == "s":
-        called = untracked(called)
+        called = untracked(_pausing(called) if found.reads_catalog and args else called)
     if found.reads_semantics:
         called = with_bound_semantics(st, called)
     return Call(result, name, tuple(coerced), called, None, found.strict, volatility, "session")
