@@ -12,7 +12,7 @@ Invariants:
 2. When the working memory or the scratch space is exhausted, the largest holder of the role that holds the most gives
    way (`shortage`). Others may overdraw the budget meanwhile, because that holder needs time to release its memory.
 3. An owner with little pinned memory is never refused, so that an operator can still inspect and end sessions.
-4. A cache that registers an evictor gives up its memory before anyone is told to spill or is refused.
+4. A cache that registers an evictor gives up all but a small reserve before anyone is told to spill or is refused.
 """
 
 from __future__ import annotations
@@ -237,7 +237,7 @@ class MemoryBudget:
         return self.bytes + more_bytes <= self.spill_above_bytes
 
     def evict_for(self, more_bytes: int) -> None:
-        """Shrink the caches until `has_room_for` holds, or they are empty."""
+        """Shrink the caches until `has_room_for` holds, or they can free no more."""
         for evict in self.evictors:
             if (excess_bytes := self.bytes + more_bytes - self.spill_above_bytes) > 0:
                 evict(excess_bytes)

@@ -403,10 +403,8 @@ class CatalogNames:
         found = by_oid(self.context, oid)
         if isinstance(found, TableDesc | SequenceDesc | ViewDesc):
             return quote_ident(found.name)
-        for table in catalog.tables(self.context.info.database_id):
-            for index in table.all_indexes:
-                if index.oid == oid:
-                    return quote_ident(index.name)
+        if (indexed := catalog.index_by_id(oid)) and indexed[0].database_id == self.context.info.database_id:
+            return quote_ident(indexed[1].name)
         for virtual in self.context.virtual.tables(self.context.info.postgres):
             if virtual.oid == oid:
                 prefix = "" if virtual.schema == "pg_catalog" else f"{virtual.schema}."

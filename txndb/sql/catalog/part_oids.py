@@ -18,9 +18,7 @@ HasParts = TableDesc | ViewDesc | TypeDesc | RoleDesc
 
 COLLISION_DISTANCE: Final = 1 << 15
 """The computed oids of two objects can only be equal if their ids differ by at least this much."""
-FIRST_COMPUTED_OID: Final = 1 << 31
-"""The computed oids of all parts but enum labels are at least this."""
-_CONSTRAINTS: Final = FIRST_COMPUTED_OID
+_CONSTRAINTS: Final = 1 << 31
 _DEFAULTS: Final = 3 << 30
 _PLACES: Final = 2048
 

@@ -262,8 +262,6 @@ class SessionInfo(msgspec.Struct):
     """The activity of the cluster's sessions when this session last fetched it."""
     blocking: tuple[float, dict[int, list[int]]] | None = None
     """The blockers of each process as the running statement has last fetched them, after the loop time of that."""
-    last_values: dict[int, int] = {}
-    """The last value of each sequence that was used, as pg_sequences last read them."""
     progress: IndexProgress | None = None
     """The progress of the session's CREATE INDEX CONCURRENTLY."""
     copying: CopyProgress | None = None
@@ -381,8 +379,6 @@ class VirtualTable(msgspec.Struct, frozen=True, eq=False):
     oid: int = 0
     of_cluster: bool = False
     """Whether the rows come from `SessionInfo.survey`, which must be fetched from all nodes."""
-    of_sequences: bool = False
-    """Whether the rows show `SessionInfo.last_values`, for which the sequence counters must be read."""
     fetch: Callable[[Catalog], Awaitable[list[tuple[Datum, ...]]]] | None = None
     """An async function that produces the rows instead of `rows`, for a table whose data must be awaited."""
     stored_rows: StoredRows | None = None
@@ -396,7 +392,7 @@ class VirtualTable(msgspec.Struct, frozen=True, eq=False):
     postgres: PostgresVersion | None = None
     """The version whose form of the relation this is, or None if all versions have the same."""
     scan: Scan | None = None
-    """Produces the same rows as `rows`, but from a cache, and by key."""
+    """Produces the same rows as `rows`, but by key, and from a cache if they depend only on the catalog."""
     rows_per_key: Mapping[int, float] = {}
     """For each column by which `scan` finds rows without visiting others: the expected rows for one value."""
 

@@ -53,7 +53,7 @@ from txndb.sql.executor.operators.scan import PointScan
 from txndb.sql.executor.operators.setop import SetOperation
 from txndb.sql.executor.operators.sort import IncrementalSort, Order, Sort
 from txndb.sql.executor.operators.values import FEW_ROWS, FoldedRows, plain_rows
-from txndb.sql.executor.operators.virtual_scan import CachedVirtualScan, StoredVirtualScan, VirtualScan
+from txndb.sql.executor.operators.virtual_scan import KeyedVirtualScan, StoredVirtualScan, VirtualScan
 from txndb.sql.executor.operators.window import Function, Window
 from txndb.sql.executor.read_committed import KeysOf
 from txndb.sql.executor.references.scans import UnderCatalogLease
@@ -176,7 +176,7 @@ class Builder:
     def _virtual(self, node: ph.VirtualRows) -> ops.Operator:
         table = node.table
         keys = [(key, row_tuple(self.gen(), key.values)) for key in node.keys]
-        scan = VirtualScan(table) if table.scan is None else CachedVirtualScan(table, keys, node.needed)
+        scan = VirtualScan(table) if table.scan is None else KeyedVirtualScan(table, keys, node.needed)
         return scan if table.stored_rows is None else StoredVirtualScan(scan, table, keys)
 
     def _function(self, node: ph.FunctionRows) -> ops.Operator:

@@ -24,7 +24,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.memory.budget import MemoryBudget
-from txndb.sql.catalog.virtual import VirtualSchemas, VirtualTable
+from txndb.sql.catalog.virtual import VirtualSchemas
 from txndb.sql.executor.large_objects import large_object_functions
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.functions.registry import overloads_of
@@ -67,9 +67,9 @@ from txndb.sql.system.large_objects import STORED_ROWS
 from txndb.sql.system.names import BuiltinNames
 from txndb.sql.system.privileges import privilege_functions
 from txndb.sql.system.relations import Maker, Row, read_relations
-from txndb.sql.system.row_cache import RowCache, Source
+from txndb.sql.system.row_cache import RowCache
 from txndb.sql.system.sections import whole
-from txndb.sql.system.tables import cached_table, computed_table, empty_table
+from txndb.sql.system.tables import Table, cached_table, computed_table, empty_table
 from txndb.sql.system.view_functions import view_functions
 from txndb.sql.types.postgres_versions import POSTGRES_VERSIONS, PostgresVersion
 
@@ -101,14 +101,12 @@ _MAKERS: Final[dict[str, Maker]] = {
 They are found by naming convention: `pg_x` produces pg_catalog.pg_x, and `info_x` produces information_schema.x.
 """
 _OF_SESSION: Final = words(
-    """pg_cursors pg_sequences pg_settings pg_subscription pg_timezone_abbrevs pg_timezone_names pg_prepared_statements
+    """pg_cursors pg_settings pg_subscription pg_timezone_abbrevs pg_timezone_names pg_prepared_statements
     enabled_roles applicable_roles administrable_role_authorizations"""
 )
 """The relations, besides those about activity and statistics, that describe the session, or that can change while the
 catalog does not.
 """
-_Table = tuple[VirtualTable, Source | None]
-"""A system relation's table, and the source of its rows if they are cached."""
 
 
 def catalog_functions() -> list[CatalogFunction]:
@@ -142,18 +140,13 @@ def system_schemas(budget: MemoryBudget | None = None) -> VirtualSchemas:
     """Return a node's registry of all system relations and catalog functions. Cached rows count towards `budget`."""
     tables, functions, names = _built_in()
     rows = RowCache(budget or MemoryBudget())
-    return VirtualSchemas([_on_node(rows, *table) for table in tables], functions, names)
-
-
-def _on_node(rows: RowCache, table: VirtualTable, source: Source | None) -> VirtualTable:
-    if source is None:
-        return table
-    table = replace(table, scan=partial(rows.scan, source))
-    return table_statistics.with_sizes(table) if table.name == "pg_class" else table
+    own = (table.on_node(rows) for table in tables)
+    sized = [table_statistics.with_sizes(table) if table.name == "pg_class" else table for table in own]
+    return VirtualSchemas(sized, functions, names)
 
 
 @cache
-def _built_in() -> tuple[list[_Table], list[CatalogFunction], BuiltinNames]:
+def _built_in() -> tuple[list[Table], list[CatalogFunction], BuiltinNames]:
     """Return the immutable tables and functions that all nodes of a process share."""
     functions = catalog_functions()
     builtins = Builtins(described(f) for one in functions for f in overloads_of(one))
@@ -172,7 +165,7 @@ def _built_in() -> tuple[list[_Table], list[CatalogFunction], BuiltinNames]:
     return tables, list(map(routines.with_user_functions, functions)), BuiltinNames(builtins)
 
 
-def _tables(postgres: PostgresVersion, makers: dict[str, Maker], builtins: Builtins) -> Iterator[_Table]:
+def _tables(postgres: PostgresVersion, makers: dict[str, Maker], builtins: Builtins) -> Iterator[Table]:
     """Yield the system relations of one version of PostgreSQL."""
     relations = read_relations(postgres.major)
     constant_rows: dict[str, Callable[[], Iterable[Row]]] = {
@@ -186,18 +179,15 @@ def _tables(postgres: PostgresVersion, makers: dict[str, Maker], builtins: Built
     for relation in relations:
         maker = makers.get(relation.name)
         of_cluster = hasattr(activity, relation.name)
-        of_sequences = relation.name == "pg_sequences"
-        may_wait = of_sequences or any(hasattr(module, relation.name) for module in _WAITING)
+        may_wait = relation.name == "pg_sequences" or any(hasattr(one, relation.name) for one in _WAITING)
         if maker is None:
-            yield replace(empty_table(relation, postgres), stored_rows=STORED_ROWS.get(relation.name)), None
+            table, scan = Table(empty_table(relation, postgres))
         elif of_cluster or may_wait or relation.name in _OF_SESSION:
-            table = computed_table(relation, postgres, maker)
-            yield replace(table, of_cluster=of_cluster, of_sequences=of_sequences, may_wait=may_wait), None
+            table, scan = computed_table(relation, postgres, maker)
+            table = replace(table, of_cluster=of_cluster, may_wait=may_wait)
         else:
             sections = whole(maker)
             if relation.schema == "information_schema":
                 sections = sections.mapped(information_schema_acl.if_accessible)
-            table, source = cached_table(
-                relation, postgres, sections, constant_rows.get(relation.name, tuple)
-            )
-            yield replace(table, stored_rows=STORED_ROWS.get(relation.name)), source
+            table, scan = cached_table(relation, postgres, sections, constant_rows.get(relation.name, tuple))
+        yield Table(replace(table, stored_rows=STORED_ROWS.get(relation.name)), scan)

@@ -212,14 +212,14 @@ def _of_publication(view: View, publication: PublicationDesc) -> Iterator[Row]:
         yield _row(member, _located(view.catalog, target), "a" if automatic else "n")
 
 
-def pg_shdepend(view: View) -> Iterator[Row]:
-    """List the dependencies on roles in all databases. As in PostgreSQL, those on built-in roles are left out."""
-    for role in view.catalog.roles():
-        if role.id == ROOT_ROLE_ID:
-            continue
-        for owned in view.catalog.dependents(role.id):
-            if not isinstance(owned, RoleDesc):
-                yield from _dependencies_on_role(owned, role.id)
+@each(RoleDesc)
+def pg_shdepend(view: View, role: RoleDesc) -> Iterator[Row]:
+    """List the dependencies on a role in all databases. As in PostgreSQL, those on built-in roles are left out."""
+    if role.id == ROOT_ROLE_ID:
+        return
+    for owned in view.catalog.dependents(role.id):
+        if not isinstance(owned, RoleDesc):
+            yield from _dependencies_on_role(owned, role.id)
 
 
 def _dependencies_on_role(owned: Owned, role_id: int) -> Iterator[Row]:

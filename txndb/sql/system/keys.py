@@ -6,19 +6,22 @@ A `Key` may name too many objects, because their rows are filtered afterwards. I
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
+from txndb.primitives.datum import Datum
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import (
     FIRST_USER_ID,
     Descriptor,
     ExtensionDesc,
     PublicationDesc,
+    SchemaDesc,
     TableDesc,
     ViewDesc,
 )
-from txndb.sql.catalog.part_oids import FIRST_COMPUTED_OID
+from txndb.sql.catalog.oids import oid_of
+from txndb.sql.catalog.part_oids import HasParts, parts_of
 from txndb.sql.catalog.persistent import PersistentMap
 from txndb.sql.catalog.readset import dependents_of, extension_named, members_of, referrers_of
 from txndb.sql.catalog.snapshot import Catalog
@@ -28,6 +31,8 @@ from txndb.sql.types.core import USER_TYPES, type_owner
 
 Terms = Callable[[Descriptor], Iterable[Hashable]]
 """Returns the values under which a `Directory` lists an object."""
+Wanted = Mapping[int, Collection[Datum]]
+"""The values that a scan allows in some columns, by their positions."""
 
 _OBJECTS_PER_STEP: Final = 1000
 
@@ -62,11 +67,42 @@ class Directory(NamedTuple):
 
 
 class Search(NamedTuple):
-    """The catalog and the database in which a key looks. `directory` returns that catalog's index by some terms."""
+    """The catalog and the database in which a key looks. `directory` returns a catalog's index by some terms."""
 
     catalog: Catalog
     database_id: int
-    directory: Callable[[Terms], Directory]
+    directory: Callable[[Catalog, Terms], Directory]
+
+    def candidates(self, keys: Mapping[int, Key], wanted: Wanted) -> list[Descriptor] | None:
+        """Return the database's objects that the keys find, sorted by id, or None if no key narrows them down."""
+        found: set[int] | None = None
+        for column, key in keys.items():
+            if column in wanted and (found is None or len(found) > 1):
+                ids = self._found_by(key, wanted[column])
+                found = found if ids is None else ids if found is None else ids & found
+        if found is None:
+            return None
+        objects = map(self.catalog.descriptors.get, sorted(found))
+        return [one for one in objects if one is not None and self._is_in_database(one)]
+
+    def _found_by(self, key: Key, values: Collection[Datum]) -> set[int] | None:
+        found: set[int] = set()
+        for value in values:
+            if (ids := key.find(self, value)) is None:
+                return None
+            found.update(ids)
+            yield_point()
+        return found
+
+    def _is_in_database(self, found: Descriptor) -> bool:
+        if getattr(found, "database_id", self.database_id) == self.database_id:
+            return True
+        return isinstance(found, SchemaDesc) and self.catalog.schema(found.name, self.database_id) is found
+
+    def ids_listed(self, terms: Terms, term: Hashable) -> tuple[int, ...]:
+        """Return the ids that the directory by `terms` has under one of them."""
+        ids: tuple[int, ...] = self.directory(self.catalog, terms).ids.get(term, ())
+        return ids
 
 
 class Key(NamedTuple):
@@ -85,7 +121,7 @@ def _names(found: Descriptor) -> Iterator[str]:
 
 
 def _part_oids(found: Any) -> list[int]:
-    parts = [*getattr(found, "part_oids", ())]
+    parts: list[Any] = [*(found.part_oids or parts_of(found))] if isinstance(found, HasParts) else []
     if isinstance(found, TableDesc | ViewDesc):
         parts += found.triggers
     if isinstance(found, TableDesc):
@@ -100,27 +136,27 @@ def _by_id(search: Search, oid: int) -> Collection[int]:
     return search.catalog.ids_under(oid)
 
 
+def _by_storage_id(search: Search, storage_id: int) -> Collection[int]:
+    return _by_id(search, oid_of(storage_id))
+
+
 def _by_type(search: Search, oid: int) -> Collection[int]:
     return (type_owner(oid),) if oid >= USER_TYPES else ()
 
 
-def _by_any_oid(search: Search, oid: int) -> Collection[int] | None:
+def _by_any_oid(search: Search, oid: int) -> Collection[int]:
     """Find the object to which an oid of any kind belongs, such as the table of a constraint."""
-    if oid >= FIRST_COMPUTED_OID:
-        return None
-    if oid >= USER_TYPES:
-        return _by_type(search, oid)
     if oid == PLPGSQL.id:
         return search.catalog.ids_under(extension_named(search.database_id, PLPGSQL.name))
-    return _by_id(search, oid) or search.directory(_part_oids).ids.get(oid, ())
+    return _by_id(search, oid) or (*_by_type(search, oid), *search.ids_listed(_part_oids, oid))
 
 
 def _by_referenced_oid(search: Search, oid: int) -> Collection[int] | None:
     """Find the objects that can depend on whatever has this oid."""
     catalog = search.catalog
-    owner_ids = _by_any_oid(search, oid)
-    if owner_ids is None or oid < FIRST_USER_ID or isinstance(catalog.by_id(oid), ExtensionDesc):
+    if oid < FIRST_USER_ID or isinstance(catalog.by_id(oid), ExtensionDesc):
         return None
+    owner_ids = _by_any_oid(search, oid)
     dependent_ids = (one for owner_id in owner_ids for one in catalog.ids_under(dependents_of(owner_id)))
     return {*owner_ids, *dependent_ids, *_by_schema_id(search, oid)}
 
@@ -156,7 +192,7 @@ def _roles_named(search: Search, name: str) -> Collection[int]:
 
 def _by_name(search: Search, name: str) -> Collection[int]:
     """Find the objects that have this name in any schema, and the tables of the indexes that have it."""
-    return frozenset(search.directory(_names).ids.get(name, ()))
+    return search.ids_listed(_names, name)
 
 
 def _by_type_name(search: Search, name: str) -> Collection[int]:
@@ -190,11 +226,14 @@ _OF_TYPE: Final = {"udt_schema": _SCHEMA, "udt_name": _NAME}
 _OF_OBJECT: Final = {"object_schema": _SCHEMA}
 _OF_VIEW: Final = {"view_schema": _SCHEMA, "view_name": _NAME}
 _OF_STATISTICS: Final = {"relid": _ID, "schemaname": _SCHEMA, "relname": _NAME}
+_OF_INDEX_STATISTICS: Final = _OF_STATISTICS | {"indexrelid": _ID, "indexrelname": _NAME}
+_OF_USER: Final = {"usesysid": _ID, "usename": Key(_roles_named, 1)}
 
 _KEYS: Final[dict[str, dict[str, Key]]] = {
     "pg_aggregate": {"aggfnoid": _ID},
     "pg_attrdef": {"oid": _ANY_OID, "adrelid": _OWNER},
     "pg_attribute": {"attrelid": _OWNER},
+    "pg_auth_members": {"member": _OWNER},
     "pg_authid": {"oid": _ID, "rolname": Key(_roles_named, 1)},
     "pg_class": {"oid": _ID, "relname": _NAME, "relnamespace": _SCHEMA_ID, "reltype": _unless_zero(_TYPE)},
     "pg_collation": {"oid": _ID},
@@ -217,13 +256,26 @@ _KEYS: Final[dict[str, dict[str, Key]]] = {
     "pg_policies": {"schemaname": _SCHEMA, "tablename": _NAME},
     "pg_policy": {"oid": _ANY_OID, "polrelid": _OWNER},
     "pg_proc": {"oid": _ID, "proname": _NAME, "pronamespace": _SCHEMA_ID},
+    "pg_publication": {"oid": _ID, "pubname": _NAME},
+    "pg_publication_namespace": {"oid": _ANY_OID, "pnpubid": _OWNER},
+    "pg_publication_rel": {"oid": _ANY_OID, "prpubid": _OWNER},
+    "pg_publication_tables": {"pubname": _NAME},
     "pg_range": {"rngtypid": _TYPE},
     "pg_rewrite": {"oid": _ID, "ev_class": _ID},
     "pg_roles": {"oid": _ID, "rolname": Key(_roles_named, 1)},
     "pg_sequence": {"seqrelid": _ID},
+    "pg_sequences": {"schemaname": _SCHEMA, "sequencename": _NAME},
+    "pg_shadow": _OF_USER,
+    "pg_shdepend": {"refobjid": Key(_by_id, 50)},
+    "pg_stat_all_indexes": _OF_INDEX_STATISTICS,
+    "pg_stat_all_tables": _OF_STATISTICS,
+    "pg_stat_user_indexes": _OF_INDEX_STATISTICS,
+    "pg_stat_user_tables": _OF_STATISTICS,
     "pg_statio_all_tables": _OF_STATISTICS,
     "pg_statio_user_tables": _OF_STATISTICS,
+    "pg_statistic": {"starelid": Key(_by_storage_id, 4)},
     "pg_statistic_ext": {"oid": _ANY_OID, "stxrelid": _OWNER},
+    "pg_stats": {"schemaname": _SCHEMA, "tablename": _NAME},
     "pg_tables": {"schemaname": _SCHEMA, "tablename": _NAME},
     "pg_trigger": {"oid": _ANY_OID, "tgrelid": _OWNER},
     "pg_type": {
@@ -232,6 +284,7 @@ _KEYS: Final[dict[str, dict[str, Key]]] = {
         "typnamespace": _SCHEMA_ID,
         "typrelid": _unless_zero(_ID),
     },
+    "pg_user": _OF_USER,
     "pg_views": {"schemaname": _SCHEMA, "viewname": _NAME},
     "attributes": _OF_TYPE,
     "check_constraints": _OF_CONSTRAINT,

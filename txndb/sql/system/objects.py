@@ -904,6 +904,8 @@ def pg_db_role_setting(view: View) -> Iterator[Row]:
     """List the settings made by ALTER DATABASE and ALTER ROLE."""
     found = [((d.id, one.role_id), one) for d in view.catalog.databases() for one in d.settings]
     found += [((0, role.id), one) for role in view.catalog.roles() for one in role.settings]
-    for owner in dict(found):
-        said = [f"{one.name}={one.value}" for other, one in found if other == owner]
+    by_owner: dict[tuple[int, int], list[str]] = {}
+    for owner, one in found:
+        by_owner.setdefault(owner, []).append(f"{one.name}={one.value}")
+    for owner, said in by_owner.items():
         yield {"setdatabase": owner[0], "setrole": owner[1], "setconfig": said}

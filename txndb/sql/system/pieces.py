@@ -146,10 +146,11 @@ class Listing:
 
     def having(self, keys: Mapping[int, Collection[Datum]]) -> list[Piece]:
         """Return the pieces that the most selective of these indexed columns finds, in their order."""
-        choices = (
-            [found for value in values if (found := self.indexes[column].get(value))]
-            for column, values in keys.items()
-        )
+        choices = []
+        for column, values in keys.items():
+            choices.append(list(filter(None, map(self.indexes[column].get, values))))
+            if not choices[-1]:
+                return []
         fewest = min(choices, key=lambda choice: sum(map(len, choice)))
         numbers = fewest[0] if len(fewest) == 1 else sorted({number for some in fewest for number in some})
         return [self.pieces[number] for number in numbers]

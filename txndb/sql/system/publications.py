@@ -9,6 +9,7 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.printing import definition_sql
+from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import PUBLISHED_ACTIONS, PublicationDesc, PublishedTable, TableDesc
 from txndb.sql.catalog.inheritance import table_of, visible_columns
 from txndb.sql.catalog.names import by_oid
@@ -26,56 +27,56 @@ from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.lookup import find_row
 from txndb.sql.system.relations import Row, View, handle
-from txndb.sql.system.sections import later
+from txndb.sql.system.sections import each, later
 from txndb.sql.types.core import ANY, BOOL, INT2VECTOR, OID, PG_NODE_TREE, RECORD, REGCLASS, TEXT
 
 _UNRESTRICTED: Final = PublishedTable(id=0, table_id=0)
 
 
-def pg_publication(view: View) -> Iterator[Row]:
-    for publication in view.catalog.publications(view.info.database_id):
+@each(PublicationDesc)
+def pg_publication(view: View, publication: PublicationDesc) -> Iterator[Row]:
+    yield {
+        "oid": publication.id,
+        "pubname": publication.name,
+        "pubowner": publication.owner_id,
+        "puballtables": publication.all_tables,
+        "pubgencols": "s" if publication.sends_generated else "n",
+        "pubviaroot": publication.via_root,
+        **{f"pub{action}": action in publication.actions for action in PUBLISHED_ACTIONS},
+    }
+
+
+@each(PublicationDesc)
+def pg_publication_namespace(view: View, publication: PublicationDesc) -> Iterator[Row]:
+    for member in publication.schemas:
+        yield {"oid": member.id, "pnpubid": publication.id, "pnnspid": member.schema_id}
+
+
+@each(PublicationDesc)
+def pg_publication_rel(view: View, publication: PublicationDesc) -> Iterator[Row]:
+    for member in publication.tables:
         yield {
-            "oid": publication.id,
-            "pubname": publication.name,
-            "pubowner": publication.owner_id,
-            "puballtables": publication.all_tables,
-            "pubgencols": "s" if publication.sends_generated else "n",
-            "pubviaroot": publication.via_root,
-            **{f"pub{action}": action in publication.actions for action in PUBLISHED_ACTIONS},
+            "oid": member.id,
+            "prpubid": publication.id,
+            "prrelid": member.table_id,
+            "prqual": _filter_handle(publication, member),
+            "prattrs": _column_numbers(member),
         }
 
 
-def pg_publication_namespace(view: View) -> Iterator[Row]:
-    for publication in view.catalog.publications(view.info.database_id):
-        for member in publication.schemas:
-            yield {"oid": member.id, "pnpubid": publication.id, "pnnspid": member.schema_id}
-
-
-def pg_publication_rel(view: View) -> Iterator[Row]:
-    for publication in view.catalog.publications(view.info.database_id):
-        for member in publication.tables:
-            yield {
-                "oid": member.id,
-                "prpubid": publication.id,
-                "prrelid": member.table_id,
-                "prqual": _filter_handle(publication, member),
-                "prattrs": _column_numbers(member),
-            }
-
-
-def pg_publication_tables(view: View) -> Iterator[Row]:
-    for publication in view.catalog.publications(view.info.database_id):
-        for table, member in _published_tables(view.catalog, publication):
-            listed = [table.column_at(position).name for position in member.columns]
-            if view.postgres.has_catalog_of_18:
-                listed = [column.name for column in published_columns(publication, table)]
-            yield {
-                "pubname": publication.name,
-                "schemaname": view.catalog.descriptors[table.schema_id].name,
-                "tablename": table.name,
-                "attnames": listed or list(visible_columns(table)) or None,
-                "rowfilter": member.row_filter and later(definition_sql, member.row_filter, table),
-            }
+@each(PublicationDesc)
+def pg_publication_tables(view: View, publication: PublicationDesc) -> Iterator[Row]:
+    for table, member in _published_tables(view.catalog, publication):
+        listed = [table.column_at(position).name for position in member.columns]
+        if view.postgres.has_catalog_of_18:
+            listed = [column.name for column in published_columns(publication, table)]
+        yield {
+            "pubname": publication.name,
+            "schemaname": view.catalog.descriptors[table.schema_id].name,
+            "tablename": table.name,
+            "attnames": listed or list(visible_columns(table)) or None,
+            "rowfilter": member.row_filter and later(definition_sql, member.row_filter, table),
+        }
 
 
 def _published_tables(
@@ -83,6 +84,7 @@ def _published_tables(
 ) -> Iterator[tuple[TableDesc, PublishedTable]]:
     """Yield the tables under whose names changes are sent, each with its column list and row filter."""
     for table in catalog.tables(publication.database_id):
+        yield_point()
         if table.strategy and not publication.via_root:
             continue
         if published_as(catalog, publication, table) is table and may_be_member(catalog, table):

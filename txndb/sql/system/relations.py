@@ -16,18 +16,21 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from decimal import Decimal
 from functools import cache, lru_cache
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import InternalError
 from txndb.primitives.datum import Datum
+from txndb.sql.catalog.descriptors import Descriptor
 from txndb.sql.catalog.extensions import unlisted_extensions
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo, VirtualColumn
 from txndb.sql.types.core import all_types, type_by_oid
 from txndb.sql.types.postgres_versions import POSTGRES_15, POSTGRES_18, PostgresVersion
+
+D = TypeVar("D", bound=Descriptor)
 
 FIRST_SYSTEM_ROW_TYPE: Final = 12_000
 """The row types of the system relations have the oids from this one on."""
@@ -68,6 +71,14 @@ class View(msgspec.Struct, frozen=True, eq=False):
     defined: tuple[Relation, ...]
     postgres: PostgresVersion = POSTGRES_15
     """The version whose rows are wanted. It differs from the session's inside a view that another session created."""
+    candidates: list[Descriptor] | None = None
+    """The only objects whose rows a scan by key needs, or None for all."""
+
+    def wanted(self, kind: type[D]) -> list[D]:
+        """Return the database's objects of one kind, without those that the scan's keys rule out."""
+        if self.candidates is None:
+            return self.catalog.objects(self.info.database_id, kind)
+        return [found for found in self.candidates if isinstance(found, kind)]
 
     @property
     def relations(self) -> tuple[Relation, ...]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Final
 
@@ -55,9 +55,9 @@ def all_roles(view: View) -> list[RoleDesc]:
     return [*_predefined_roles(view), *view.catalog.roles()]
 
 
-def _of_all_roles(row_of: Callable[[RoleDesc], Row]) -> Sections:
-    predefined = whole(lambda view: map(row_of, _predefined_roles(view)))
-    return predefined + each(RoleDesc)(lambda view, role: [row_of(role)])
+def _of_all_roles(make: Callable[[View, RoleDesc], Iterable[Row]]) -> Sections:
+    predefined = whole(lambda view: (row for role in _predefined_roles(view) for row in make(view, role)))
+    return predefined + each(RoleDesc)(make)
 
 
 def _settings(role: RoleDesc) -> list[str] | None:
@@ -81,48 +81,49 @@ def _role_row(role: RoleDesc) -> Row:
     }
 
 
-pg_authid = _of_all_roles(_role_row)
+pg_authid = _of_all_roles(lambda view, role: [_role_row(role)])
 pg_roles = _of_all_roles(
-    lambda role: {**_role_row(role), "rolpassword": _HIDDEN, "rolconfig": _settings(role)}
+    lambda view, role: [{**_role_row(role), "rolpassword": _HIDDEN, "rolconfig": _settings(role)}]
 )
 
 
-def pg_shadow(view: View) -> Iterator[Row]:
-    for role in view.catalog.roles():
-        if role.login:
-            yield {
-                "usename": role.name,
-                "usesysid": role.id,
-                "usecreatedb": role.createdb,
-                "usesuper": role.superuser,
-                "userepl": role.replication,
-                "usebypassrls": role.bypassrls,
-                "passwd": role.verifier or None,
-                "valuntil": role.valid_until,
-                "useconfig": _settings(role),
-            }
+@each(RoleDesc)
+def pg_shadow(view: View, role: RoleDesc) -> Iterator[Row]:
+    if role.login:
+        yield {
+            "usename": role.name,
+            "usesysid": role.id,
+            "usecreatedb": role.createdb,
+            "usesuper": role.superuser,
+            "userepl": role.replication,
+            "usebypassrls": role.bypassrls,
+            "passwd": role.verifier or None,
+            "valuntil": role.valid_until,
+            "useconfig": _settings(role),
+        }
 
 
-def pg_user(view: View) -> Iterator[Row]:
-    return ({**row, "passwd": _HIDDEN} for row in pg_shadow(view))
+pg_user = pg_shadow.mapped(lambda view, row: {**row, "passwd": _HIDDEN})
 
 
-def pg_auth_members(view: View) -> Iterator[Row]:
-    for role in all_roles(view):
-        grants = role.memberships
-        if not view.postgres.tracks_membership_grantors:  # It has one row for all grantors.
-            strongest = {one.role_id: one for one in sorted(grants, key=lambda one: one.admin)}
-            grants = tuple(one for one in grants if strongest[one.role_id] is one)
-        for one in grants:
-            yield {
-                "oid": membership_part(role, one).id,
-                "roleid": one.role_id,
-                "member": role.id,
-                "grantor": one.grantor_id,
-                "admin_option": one.admin,
-                "inherit_option": one.is_inherited_by(role),
-                "set_option": one.may_set,
-            }
+def _memberships(view: View, role: RoleDesc) -> Iterator[Row]:
+    grants = role.memberships
+    if not view.postgres.tracks_membership_grantors:  # It has one row for all grantors.
+        strongest = {one.role_id: one for one in sorted(grants, key=lambda one: one.admin)}
+        grants = tuple(one for one in grants if strongest[one.role_id] is one)
+    for one in grants:
+        yield {
+            "oid": membership_part(role, one).id,
+            "roleid": one.role_id,
+            "member": role.id,
+            "grantor": one.grantor_id,
+            "admin_option": one.admin,
+            "inherit_option": one.is_inherited_by(role),
+            "set_option": one.may_set,
+        }
+
+
+pg_auth_members = _of_all_roles(_memberships)
 
 
 def pg_group(view: View) -> Iterator[Row]:

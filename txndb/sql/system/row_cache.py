@@ -8,27 +8,25 @@ Invariants:
 1. A scan returns the rows that the relation's sections would build from scratch, in the same order.
 2. A piece is used only in a catalog that has the identical entries that it was built from. So catalogs of any version
    share the cache, also those with uncommitted DDL, and DDL need not tell it anything.
-3. Whatever the cache keeps counts towards the node's memory budget. It only takes memory that is free, and gives up
-   whole shelves, least recently used first. A scan works without the cache, but then builds its rows again.
+3. Whatever the cache keeps counts towards the node's memory budget. Beyond a small reserve, it only takes memory that
+   is free, and gives up whole shelves, least recently used first. A scan builds again what the cache could not keep.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 import msgspec
 
 from txndb.memory.budget import MemoryBudget, MemoryKind
-from txndb.primitives.datum import Datum
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import PUBLIC, Descriptor
 from txndb.sql.catalog.readset import LookupKey, relations_of
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
 from txndb.sql.catalog.virtual import RowRequest, SessionInfo
-from txndb.sql.system.keys import Directory, Key, Search, Terms
+from txndb.sql.system.keys import Directory, Key, Search, Terms, Wanted
 from txndb.sql.system.pieces import INPUT_BYTES, Listing, Pack, PackedRow, Piece, Reader, piece_of, recording
 from txndb.sql.system.relations import Relation, View
 from txndb.sql.system.sections import Section
@@ -36,6 +34,8 @@ from txndb.sql.types.postgres_versions import PostgresVersion
 
 SHARE_DIVISOR: Final = 3
 """The cache takes at most this part of the working memory."""
+RESERVE_DIVISOR: Final = 32
+"""It keeps this part even if memory is short, because without a directory each look-up would visit all objects."""
 BATCH_ROWS: Final = 512
 _SWEEP_PIECES_MIN: Final = 256
 _DIRECTORY_ENTRY_BYTES: Final = 100
@@ -75,12 +75,6 @@ class RowCache:
         self._shelves = OrderedDict[object, _Shelf]()
         budget.evictors.append(self.evict)
 
-    def scan(
-        self, source: Source, catalog: Catalog, info: SessionInfo, request: RowRequest
-    ) -> Iterator[list[PackedRow]]:
-        """Yield batches of the rows that a request asks for."""
-        return _Scan(self, source, catalog, info, request).batches()
-
     def shelf(self, key: object) -> _Shelf:
         """Return a shelf, which is new and belongs to no cache if there is no room for it."""
         if (shelf := self._shelves.get(key)) is not None:
@@ -105,17 +99,18 @@ class RowCache:
         return True
 
     def _has_room_for(self, more_bytes: int) -> bool:
-        share_bytes = self._budget.working_bytes // SHARE_DIVISOR
-        return self._memory.spillable_bytes + more_bytes <= share_bytes and self._budget.has_room_for(
-            more_bytes
-        )
+        budget = self._budget
+        size_bytes = self._memory.spillable_bytes + more_bytes
+        if size_bytes <= budget.working_bytes // RESERVE_DIVISOR:
+            return True
+        return size_bytes <= budget.working_bytes // SHARE_DIVISOR and budget.has_room_for(more_bytes)
 
     def evict(self, wanted_bytes: int) -> None:
-        """Free this much memory, or all that the cache has."""
-        while wanted_bytes > 0 and self._shelves:
-            oldest = next(iter(self._shelves.values()))
-            wanted_bytes -= oldest.size_bytes
-            self._drop(oldest)
+        """Free this much memory, or all that the cache has beyond its reserve."""
+        memory = self._memory
+        kept_bytes = max(memory.spillable_bytes - wanted_bytes, self._budget.working_bytes // RESERVE_DIVISOR)
+        while memory.spillable_bytes > kept_bytes:
+            self._drop(next(iter(self._shelves.values())))
 
     def _drop(self, shelf: _Shelf) -> None:
         del self._shelves[shelf.key]
@@ -123,7 +118,13 @@ class RowCache:
         shelf.listing = None
         self._memory.resize(self._memory.spillable_bytes - shelf.size_bytes)
 
-    def directory(self, catalog: Catalog, terms: Terms) -> Directory:
+    def candidates(
+        self, keys: Mapping[int, Key], catalog: Catalog, info: SessionInfo, wanted: Wanted
+    ) -> list[Descriptor] | None:
+        """Return the objects whose rows can have the wanted values, sorted by id, or None if any object's rows can."""
+        return Search(catalog, info.database_id, self._directory).candidates(keys, wanted)
+
+    def _directory(self, catalog: Catalog, terms: Terms) -> Directory:
         """Return the index of a catalog's objects by these terms."""
         shelf = self.shelf(terms)
         if (directory := shelf.directory).descriptors is not catalog.descriptors:
@@ -171,6 +172,20 @@ def _set_kept(listing: Listing, is_kept: bool) -> int:
     return sum(piece.size_bytes for piece in listing.pieces)
 
 
+def matching(rows: list[PackedRow], wanted: Wanted) -> list[PackedRow]:
+    """Return the rows that have the wanted values."""
+    for column, values in wanted.items():
+        rows = [row for row in rows if row[column] in values]
+    return rows
+
+
+def scan_cached(
+    source: Source, cache: RowCache, catalog: Catalog, info: SessionInfo, request: RowRequest
+) -> Iterator[list[PackedRow]]:
+    """Yield batches of the rows that a request asks for."""
+    return _Scan(cache, source, catalog, info, request).batches()
+
+
 class _Scan:
     """One scan of a system relation. Other scans, and evictions, may happen at each of its yield points."""
 
@@ -190,43 +205,27 @@ class _Scan:
         for shelf, piece in self._pieces():
             batch += self._shown(shelf, piece) if piece.texts or piece.conditions else piece.rows
             if len(batch) >= BATCH_ROWS:
-                yield self._matching(batch)
+                yield matching(batch, self._keys)
                 batch = []
-        yield self._matching(batch)
-
-    def _matching(self, rows: list[PackedRow]) -> list[PackedRow]:
-        for column, values in self._keys.items():
-            rows = [row for row in rows if row[column] in values]
-        return rows
+        yield matching(batch, self._keys)
 
     def _pieces(self) -> Iterator[tuple[_Shelf | None, Piece]]:
         catalog, info, source = self._catalog, self._info, self._source
-        catalog.note((relations_of(info.database_id),))
         for piece in self._look_up(None, source.built_in()):
             yield None, piece
-        candidates = self._candidates()
+        candidates = self._cache.candidates(source.keys, catalog, info, self._keys)
         for section in source.sections:
             objects = None
-            if section.kind is not None and candidates is not None:
-                objects = [one for one in candidates if section.includes(catalog, info.database_id, one)]
-                if not objects:
+            if section.kind is not None:
+                if catalog.noted is not None:
+                    catalog.note((relations_of(info.database_id),))
+                if candidates is not None and not (objects := section.among(candidates)):
                     continue
             shelf = self._cache.shelf((section, source, info.database_id, info.database, info.postgres.major))
             for piece in self._of_section(section, shelf, objects):
                 if catalog.noted is not None:
                     catalog.note(piece.inputs or ())
                 yield shelf, piece
-
-    def _candidates(self) -> list[Descriptor] | None:
-        """Return the objects whose rows can have the wanted keys, sorted by id, or None if any object's rows can."""
-        catalog = self._catalog
-        search = Search(catalog, self._info.database_id, partial(self._cache.directory, catalog))
-        found: set[int] | None = None
-        for column, key in self._source.keys.items():
-            if column in self._keys and (found is None or len(found) > 1):
-                ids = _found_by(key, search, self._keys[column], found)
-                found = found if ids is None else ids
-        return None if found is None else list(filter(None, map(catalog.descriptors.get, sorted(found))))
 
     def _of_section(
         self, section: Section, shelf: _Shelf, objects: list[Descriptor] | None
@@ -239,7 +238,8 @@ class _Scan:
                 return self._of_all_objects(section, shelf)
             listing = self._whole(section)
             self._cache.keep_listing(shelf, listing)
-        self._catalog.note(listing.inputs or ())
+        if self._catalog.noted is not None:
+            self._catalog.note(listing.inputs or ())
         return iter(self._look_up(shelf, listing))
 
     def _look_up(self, shelf: _Shelf | None, listing: Listing) -> list[Piece]:
@@ -310,14 +310,3 @@ class _Scan:
                 piece.printed = printed
                 piece.size_bytes += growth
         return rows if visible is None else [rows[at] for at in visible]
-
-
-def _found_by(key: Key, search: Search, values: Collection[Datum], among: set[int] | None) -> set[int] | None:
-    """Return the ids that a key finds for any of the values, or None if it cannot tell."""
-    found: set[int] = set()
-    for value in values:
-        yield_point()
-        if (ids := key.find(search, value)) is None:
-            return None
-        found.update(ids)
-    return found if among is None else found & among

@@ -57,13 +57,9 @@ class Section(msgspec.Struct, frozen=True, eq=False):
             return catalog.schemas(database_id)
         return catalog.objects(database_id, self.kind)
 
-    def includes(self, catalog: Catalog, database_id: int, found: Descriptor) -> bool:
-        """Return whether `objects` has an object of the catalog."""
-        if not isinstance(found, self.kind):
-            return False
-        if isinstance(found, SchemaDesc):
-            return found.database_id == database_id or catalog.schema(found.name, database_id) is found
-        return getattr(found, "database_id", database_id) == database_id
+    def among(self, objects: list[Descriptor]) -> list[Any]:
+        """Return those of a database's objects whose rows are in the section."""
+        return [found for found in objects if isinstance(found, self.kind)]
 
 
 class Sections(msgspec.Struct, frozen=True, eq=False):

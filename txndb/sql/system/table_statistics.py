@@ -64,7 +64,7 @@ class _Attribute(NamedTuple):
 
 
 def _attributes(view: View) -> Iterator[_Attribute]:
-    for table in view.catalog.tables(view.info.database_id):
+    for table in view.wanted(TableDesc):
         for inherited in (False, True):
             found = view.info.statistics.analyzed_columns(table, inherited, _reader(view.info))
             yield_point(1 + 100 * len(found))
@@ -176,7 +176,7 @@ def _scan_count(scans: Mapping[ScanTarget, int] | None, table: TableDesc, index_
 
 def pg_stat_user_indexes(view: View) -> Iterator[Row]:
     scans = _scans_of_all_nodes(view)
-    for table in view.catalog.tables(view.info.database_id):
+    for table in view.wanted(TableDesc):
         yield_point(10)
         for index in () if table.strategy else table.named_indexes:
             yield {
@@ -191,7 +191,7 @@ def pg_stat_user_indexes(view: View) -> Iterator[Row]:
 
 def pg_stat_user_tables(view: View) -> Iterator[Row]:
     scans = _scans_of_all_nodes(view)
-    for table in view.catalog.tables(view.info.database_id):
+    for table in view.wanted(TableDesc):
         summary = view.info.statistics.summary(table.id, _reader(view.info))
         yield_point(10)
         yield {

@@ -4,16 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache, partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from txndb.sql.catalog.descriptors import Descriptor
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualColumn, VirtualTable
+from txndb.sql.catalog.virtual import (
+    CatalogContext,
+    RowRequest,
+    Rows,
+    SessionInfo,
+    VirtualColumn,
+    VirtualTable,
+)
 from txndb.sql.system.keys import keys_of
 from txndb.sql.system.pieces import Listing, Pack, PackedRow, piece_of
 from txndb.sql.system.relations import CONDITIONS, Maker, Relation, Row, View, no_rows, packer, read_relations
-from txndb.sql.system.row_cache import Source
+from txndb.sql.system.row_cache import BATCH_ROWS, RowCache, Source, matching, scan_cached
 from txndb.sql.system.sections import Later, Sections
 from txndb.sql.types.core import OID
 from txndb.sql.types.postgres_versions import PostgresVersion
@@ -21,47 +29,75 @@ from txndb.sql.types.postgres_versions import PostgresVersion
 _TABLEOID: Final = VirtualColumn("tableoid", OID.oid, True, True)
 
 
+class Table(NamedTuple):
+    """A system relation as all nodes of a process share it. `scan` is its `VirtualTable.scan` for a given cache."""
+
+    table: VirtualTable
+    scan: Callable[[RowCache, Catalog, SessionInfo, RowRequest], Iterator[list[PackedRow]]] | None = None
+
+    def on_node(self, row_cache: RowCache) -> VirtualTable:
+        return self.table if self.scan is None else replace(self.table, scan=partial(self.scan, row_cache))
+
+
 def empty_table(relation: Relation, postgres: PostgresVersion) -> VirtualTable:
     columns = (*relation.columns, _TABLEOID) if relation.kind == "r" else relation.columns
     return VirtualTable(relation.name, relation.schema, columns, no_rows, relation.oid, postgres=postgres)
 
 
-def computed_table(relation: Relation, postgres: PostgresVersion, make: Maker) -> VirtualTable:
-    """Return a table whose rows `make` generates anew for each scan."""
+def computed_table(relation: Relation, postgres: PostgresVersion, make: Maker) -> Table:
+    """Return a table whose rows `make` generates anew for each scan. If it has keys, `make` must use `View.wanted`."""
     rows = partial(_from_scratch, make, packer(relation), postgres)
-    return replace(empty_table(relation, postgres), rows=rows, extension=relation.extension)
+    keys = keys_of(relation)
+
+    def scan(
+        row_cache: RowCache, catalog: Catalog, info: SessionInfo, request: RowRequest
+    ) -> Iterator[list[PackedRow]]:
+        found = rows(catalog, info, row_cache.candidates(keys, catalog, info, request.keys))
+        for first in range(0, len(found), BATCH_ROWS):
+            yield matching(found[first : first + BATCH_ROWS], request.keys)
+
+    return Table(_with_rows(relation, postgres, rows), scan if keys else None)
 
 
 def cached_table(
     relation: Relation, postgres: PostgresVersion, sections: Sections, built_in: Callable[[], Iterable[Row]]
-) -> tuple[VirtualTable, Source]:
-    """Return a table whose rows depend only on the catalog, and the source from which a node's cache can scan it.
+) -> Table:
+    """Return a table whose rows depend only on the catalog, so that a node can cache them.
 
     The rows of `built_in` come first. They are the same in every catalog, and are generated only once.
     """
     pack = packer(relation)
-    keys = keys_of(relation)
     listing = cache(lambda: Listing([piece_of((row,), pack) for row in built_in()]))
 
     def rows(catalog: Catalog, info: SessionInfo) -> Iterator[PackedRow]:
         yield from (piece.rows[0] for piece in listing().pieces)
         yield from _from_scratch(sections, pack, postgres, catalog, info)
 
-    rows_per_key = {column: key.rows for column, key in keys.items()}
-    table = replace(
-        empty_table(relation, postgres), rows=rows, extension=relation.extension, rows_per_key=rows_per_key
+    source = Source(
+        listing, sections.parts, keys_of(relation), pack, read_relations(postgres.major), postgres
     )
-    return table, Source(listing, sections.parts, keys, pack, read_relations(postgres.major), postgres)
+    return Table(_with_rows(relation, postgres, rows), partial(scan_cached, source))
+
+
+def _with_rows(relation: Relation, postgres: PostgresVersion, rows: Rows) -> VirtualTable:
+    rows_per_key = {column: key.rows for column, key in keys_of(relation).items()}
+    table = empty_table(relation, postgres)
+    return replace(table, rows=rows, extension=relation.extension, rows_per_key=rows_per_key)
 
 
 def _from_scratch(
-    make: Maker, pack: Pack, postgres: PostgresVersion, catalog: Catalog, info: SessionInfo
+    make: Maker,
+    pack: Pack,
+    postgres: PostgresVersion,
+    catalog: Catalog,
+    info: SessionInfo,
+    candidates: list[Descriptor] | None = None,
 ) -> list[PackedRow]:
     """Build all rows that the session sees, without any cache."""
     context = CatalogContext(catalog, info)
     may = info.acl_checker(catalog)
     rows = []
-    for row in map(dict, make(View(catalog, info, read_relations(postgres.major), postgres))):
+    for row in map(dict, make(View(catalog, info, read_relations(postgres.major), postgres, candidates))):
         conditions = row.pop(CONDITIONS, ())
         if may.superuser or all(condition(may) for condition in conditions):
             rows.append(

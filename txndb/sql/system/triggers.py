@@ -14,6 +14,7 @@ from txndb.sql.catalog.descriptors import (
     TriggerDesc,
     ViewDesc,
 )
+from txndb.sql.catalog.inheritance import ancestors_of
 from txndb.sql.catalog.part_oids import disabled_key_part
 from txndb.sql.catalog.signatures import qualified
 from txndb.sql.catalog.snapshot import Catalog
@@ -44,8 +45,12 @@ _DEFERRALS: Final = {
 
 def _disabled_keys(catalog: Catalog, table: TableDesc) -> Iterator[tuple[int, ForeignKeyDesc]]:
     """Yield the trigger's oid and the key for each foreign key whose enforcement is disabled on a table."""
-    tables = catalog.tables(table.database_id) if table.disabled_key_ids else ()
-    keys = {key.id: key for one in tables for key in one.foreign_keys}
+    if not table.disabled_key_ids:
+        return
+    referrers = (
+        other for one in (table, *ancestors_of(catalog, table)) for other in catalog.referencing(one.id)
+    )
+    keys = {key.id: key for one in (table, *referrers) for key in one.foreign_keys}
     for place, key_id in enumerate(table.disabled_key_ids):
         if key_id in keys:
             yield disabled_key_part(table, place).id, keys[key_id]

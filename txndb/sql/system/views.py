@@ -6,13 +6,14 @@ from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 
 from txndb.encoding.values import Interval
-from txndb.sql.bridge import yield_point
+from txndb.sql.bridge import wait, yield_point
 from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.acl.lists import SELECT, USAGE
-from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, TableDesc, ViewDesc
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.catalog.setting_descriptions import describe_setting
 from txndb.sql.catalog.tablespaces import tablespace_name
+from txndb.sql.catalog.virtual import session_of
 from txndb.sql.system.objects import index_definition, schema_name, view_text
 from txndb.sql.system.relations import Row, View
 from txndb.sql.system.sections import each, later, whole
@@ -105,7 +106,9 @@ def pg_indexes(view: View, table: TableDesc) -> Iterator[Row]:
 def pg_sequences(view: View) -> Iterator[Row]:
     """List the sequences. The last value is shown to roles that may use or read the sequence."""
     may = view.info.acl_checker(view.catalog)
-    for sequence in view.catalog.sequences(view.info.database_id):
+    sequences = view.wanted(SequenceDesc)
+    last_values = wait(session_of(view.info.backend.env).sequences.last_values(sequences))
+    for sequence in sequences:
         yield_point(5)
         yield {
             "schemaname": schema_name(view, sequence.schema_id),
@@ -118,9 +121,7 @@ def pg_sequences(view: View) -> Iterator[Row]:
             "increment_by": sequence.increment,
             "cycle": sequence.cycle,
             "cache_size": sequence.cache,
-            "last_value": view.info.last_values.get(sequence.id)
-            if may.has(sequence, SELECT + USAGE)
-            else None,
+            "last_value": last_values.get(sequence.id) if may.has(sequence, SELECT + USAGE) else None,
         }
 
 

@@ -57,16 +57,13 @@ class VirtualScan(Operator):
             return await self.table.fetch(x.catalog.tracking(None))
         if self.table.of_cluster:
             info.survey = await info.backend.sessions.survey()
-        if self.table.of_sequences:
-            sequences = list(x.catalog.tracking(None).sequences(info.database_id))
-            info.last_values = await session_of(x.env).sequences.last_values(sequences)
         if self.table.may_wait:
             return list(await interruptible(partial(self.table.rows, x.catalog.tracking(None), info)))
         return [tuple(r) for r in self.table.rows(x.catalog.tracking(None), info)]
 
 
-class CachedVirtualScan(Operator):
-    """Emits the rows of a virtual table that has a cache. With keys, it emits only the rows that they allow."""
+class KeyedVirtualScan(Operator):
+    """Emits the rows of a virtual table that has access by key, and leaves out those that the keys rule out."""
 
     table: VirtualTable
     keys: Sequence[KeyCode]
