@@ -89,9 +89,9 @@ def _position(scan: lo.VirtualScan, side: Expr, value_type: SqlType, *values: Ex
         return None
     types = (column.type, side.type, value_type)
     kinds = _NAMES if column.type.oid == NAME.oid else _OIDS
-    if not all(one.oid in kinds and sort_key(one) is None for one in types):
+    if not all(type_.oid in kinds and sort_key(type_) is None for type_ in types):
         return None
-    return next((at for at, one in enumerate(scan.columns) if one.id == column.id), None)
+    return next((at for at, scanned in enumerate(scan.columns) if scanned.id == column.id), None)
 
 
 def _is_known_before_scan(value: Expr) -> bool:
