@@ -11,8 +11,10 @@ from tests.sql.system.random_ddl import SETUP, random_statement
 from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.memory.budget import MemoryKind
 from txndb.sql import bridge
+from txndb.sql.catalog.readset import relations_of
 from txndb.sql.catalog.virtual import RowRequest
 from txndb.sql.system import pieces, row_cache
+from txndb.sql.system.lookup import find_row
 from txndb.sql.types.core import NAME, OID
 
 PATHS = (("public",), ("s0", "s1"), ("s1", "s0"), ())
@@ -93,7 +95,9 @@ def built(monkeypatch):
 
 async def tenants(database, count=12):
     session = await database.session()
-    tables = "; ".join(f"CREATE TABLE t{n} (id int PRIMARY KEY, a int DEFAULT 0 CHECK (a >= 0))" for n in range(count))
+    tables = "; ".join(
+        f"CREATE TABLE t{n} (id int PRIMARY KEY, a int DEFAULT 0 CHECK (a >= 0))" for n in range(count)
+    )
     assert not (await outcome(session, f"CREATE ROLE guest; {tables}")).error
     return session
 
@@ -118,7 +122,9 @@ def test_query_about_one_table_builds_only_its_rows(built, query):
 
 
 def test_rows_are_shared_and_ddl_rebuilds_only_those_of_what_it_changed(built, monkeypatch):
-    query = "SELECT count(*) FROM information_schema.columns WHERE ordinal_position < 3 AND table_name LIKE 't_'"
+    query = (
+        "SELECT count(*) FROM information_schema.columns WHERE ordinal_position < 3 AND table_name LIKE 't_'"
+    )
     monkeypatch.delattr(pieces.Reader, "printed")  # The query does not read the defaults.
 
     async def scenario():
@@ -130,6 +136,34 @@ def test_rows_are_shared_and_ddl_rebuilds_only_those_of_what_it_changed(built, m
 
     run_async(scenario())
     assert built == ["t1"]
+
+
+def test_cursor_that_outlasts_its_search_path_leaves_no_wrong_text_for_others(monkeypatch):
+    monkeypatch.setattr(row_cache, "BATCH_ROWS", 1)
+    query = "SELECT definition FROM pg_views WHERE schemaname = 'public'"
+
+    async def scenario():
+        session = await tenants(Database(), 1)
+        await outcome(session, "; ".join(f"CREATE VIEW v{n} AS SELECT id FROM t0" for n in range(4)))
+        script = f"BEGIN; DECLARE c NO SCROLL CURSOR FOR {query}; FETCH c; SET LOCAL search_path = ''; FETCH ALL c; END"
+        assert not (await outcome(session, script)).error
+        assert ["public" in text for (text,) in await rows(session, query)] == [False] * 4
+
+    run_async(scenario())
+
+
+def test_look_up_by_a_function_is_in_the_read_set_whether_or_not_the_rows_are_cached():
+    async def scenario():
+        context = await context_of(await tenants(Database(), 1))
+        table = context.catalog.table(context.info.database_id, "t0")
+        for _ in range(2):
+            noted = set()
+            assert find_row(
+                replace(context, catalog=context.catalog.tracking(noted)), "pg_class", oid=table.id
+            )
+            assert {relations_of(table.database_id), table.schema_id} <= noted
+
+    run_async(scenario())
 
 
 def test_rows_count_towards_the_budget_and_give_way_to_other_memory():

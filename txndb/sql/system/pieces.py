@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from copy import copy
 from functools import cached_property
 from sys import getsizeof
 from typing import Any, Final, NamedTuple
@@ -144,17 +145,20 @@ class Listing:
 
 
 class Reader:
-    """A session that reads pieces: its privileges hide rows, and its settings decide how SQL is printed."""
+    """A session that reads pieces: its privileges hide rows, and its settings decide how SQL is printed.
+
+    A cursor's scan may outlast the session's role and search path, and keeps those with which it began.
+    """
 
     def __init__(self, catalog: Catalog, info: SessionInfo) -> None:
         self._catalog = catalog
-        self._info = info
+        self._info = copy(info)
 
     @cached_property
     def _may(self) -> AclChecker:
         return self._info.acl_checker(self._catalog)
 
-    @cached_property
+    @property
     def _settings(self) -> object:
         info = self._info
         return info.search_path, info.temporary, info.parameters and info.parameters.show("timezone")
