@@ -23,7 +23,7 @@ import msgspec
 
 from txndb.memory.budget import MemoryBudget, MemoryKind
 from txndb.primitives.datum import Datum
-from txndb.sql.bridge import yield_point
+from txndb.sql.bridge import uninterruptible, yield_point
 from txndb.sql.catalog.descriptors import PUBLIC, Descriptor
 from txndb.sql.catalog.readset import LookupKey, relations_of
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
@@ -46,7 +46,10 @@ class Source(msgspec.Struct, frozen=True, eq=False):
     """How the rows of one system relation are built and found."""
 
     built_in: Callable[[], Listing]
-    """Returns the first rows, which are the same in all catalogs, and belong to the program."""
+    """Returns the first rows, which are the same in all catalogs, and belong to the program.
+
+    A process builds and indexes them only once. That has no yield points, so that simulator runs stay reproducible.
+    """
     sections: tuple[Section, ...]
     keys: Mapping[int, Key]
     pack: Pack
@@ -247,8 +250,11 @@ class _Scan:
             return listing.pieces
         for column in self._keys:
             if column not in listing.indexes:
+                if shelf is None:
+                    uninterruptible(partial(listing.add_index, column))
+                    continue
                 size = listing.add_index(column)
-                if shelf is not None and shelf.listing is listing:
+                if shelf.listing is listing:
                     if self._cache.charge(shelf, size):
                         listing.size_bytes += size
                     else:

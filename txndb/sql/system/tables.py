@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from txndb.sql.bridge import uninterruptible
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualColumn, VirtualTable
 from txndb.sql.system.keys import keys_of
@@ -41,7 +42,7 @@ def cached_table(
     """
     pack = packer(relation)
     keys = keys_of(relation)
-    listing = cache(lambda: Listing([piece_of((row,), pack) for row in built_in()]))
+    listing = cache(partial(uninterruptible, partial(_listing_of, built_in, pack)))
 
     def rows(catalog: Catalog, info: SessionInfo) -> Iterator[PackedRow]:
         yield from (piece.rows[0] for piece in listing().pieces)
@@ -52,6 +53,10 @@ def cached_table(
         empty_table(relation, postgres), rows=rows, extension=relation.extension, rows_per_key=rows_per_key
     )
     return table, Source(listing, sections.parts, keys, pack, read_relations(postgres.major), postgres)
+
+
+def _listing_of(make: Callable[[], Iterable[Row]], pack: Pack) -> Listing:
+    return Listing([piece_of((row,), pack) for row in make()])
 
 
 def _from_scratch(
