@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from txndb.sql.bridge import uninterruptible
 from txndb.sql.catalog.descriptors import Descriptor
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import (
@@ -67,7 +68,7 @@ def cached_table(
     The rows of `built_in` come first. They are the same in every catalog, and are generated only once.
     """
     pack = packer(relation)
-    listing = cache(lambda: Listing([piece_of((row,), pack) for row in built_in()]))
+    listing = cache(partial(uninterruptible, partial(_listing_of, built_in, pack)))
 
     def rows(catalog: Catalog, info: SessionInfo) -> Iterator[PackedRow]:
         yield from (piece.rows[0] for piece in listing().pieces)
@@ -83,6 +84,10 @@ def _with_rows(relation: Relation, postgres: PostgresVersion, rows: Rows) -> Vir
     rows_per_key = {column: key.rows for column, key in keys_of(relation).items()}
     table = empty_table(relation, postgres)
     return replace(table, rows=rows, extension=relation.extension, rows_per_key=rows_per_key)
+
+
+def _listing_of(make: Callable[[], Iterable[Row]], pack: Pack) -> Listing:
+    return Listing([piece_of((row,), pack) for row in make()])
 
 
 def _from_scratch(
