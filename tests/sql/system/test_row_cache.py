@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+from functools import partial
 from itertools import chain
 
 import pytest
@@ -10,10 +11,11 @@ from msgspec.structs import replace
 from tests.sql.system.random_ddl import SETUP, random_statement
 from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.memory.budget import MemoryKind
+from txndb.releases.versions import Since
 from txndb.sql import bridge
 from txndb.sql.catalog.readset import relations_of
 from txndb.sql.catalog.virtual import RowRequest
-from txndb.sql.system import pieces, row_cache
+from txndb.sql.system import functions, pieces, row_cache
 from txndb.sql.system.lookup import find_row
 from txndb.sql.types.core import NAME, OID
 
@@ -74,7 +76,7 @@ def test_cached_rows_equal_those_built_from_scratch(seed):
                 info = replace(context.info, role_id=role.id, search_path=chance.choice([path, PATHS[0]]))
                 for table in context.virtual.tables(info.postgres):
                     if table.scan is not None:
-                        check_table(table, context.catalog, info, chance)
+                        await bridge.interruptible(partial(check_table, table, context.catalog, info, chance))
 
     run_async(scenario())
 
@@ -181,7 +183,8 @@ def test_look_up_by_a_function_is_in_the_read_set_whether_or_not_the_rows_are_ca
     run_async(scenario())
 
 
-def test_rows_count_towards_the_budget_and_give_way_to_other_memory():
+def test_rows_count_towards_the_budget_and_give_way_to_other_memory(monkeypatch):
+    monkeypatch.setattr(row_cache, "RESERVE_DIVISOR", 1 << 16)
     query = "SELECT count(*) FROM pg_attribute WHERE attname = 'a'"
     shown = "SELECT bytes FROM txndb_internal.memory WHERE kind = 'catalog rows'"
 
@@ -194,7 +197,7 @@ def test_rows_count_towards_the_budget_and_give_way_to_other_memory():
         other = budget.open(MemoryKind.VALUE, None)
         other.pin(budget.spill_above_bytes)
         assert await rows(session, query) == [(12,)]
-        assert budget.bytes_by_kind[MemoryKind.CATALOG_ROWS] == 0
+        assert budget.bytes_by_kind[MemoryKind.CATALOG_ROWS] <= budget.working_bytes >> 16
 
     run_async(scenario())
 
@@ -220,3 +223,89 @@ def test_building_rows_can_be_canceled_and_keeps_its_progress(built, monkeypatch
 
     run_async(scenario())
     assert len(built) == 12
+
+
+def test_look_ups_reuse_their_rows_while_memory_is_short(built):
+    async def scenario():
+        database = Database()
+        session = await tenants(database)
+        other = database.services.budget.open(MemoryKind.VALUE, None)
+        other.pin(other.budget.spill_above_bytes)
+        for _ in range(2):
+            assert await rows(session, "SELECT relkind FROM pg_class WHERE relname = 't1'") == [("r",)]
+
+    run_async(scenario())
+    assert built == ["t1"]
+
+
+def test_text_that_was_printed_for_one_role_is_not_shown_to_another():
+    query = "SELECT column_default FROM information_schema.columns WHERE table_name = 't'"
+    setup = """CREATE SCHEMA s; CREATE TEXT SEARCH CONFIGURATION s.c (COPY = simple); SET search_path = public, s;
+    CREATE TABLE t (a regconfig DEFAULT 'c'); CREATE ROLE guest; GRANT SELECT ON t TO guest"""
+
+    async def scenario():
+        session = await Database().session()
+        assert not (await outcome(session, setup)).error
+        assert await rows(session, query) == [("'c'::regconfig",)]
+        await session.execute("SET ROLE guest")
+        assert await rows(session, query) == [("'s.c'::regconfig",)]
+
+    run_async(scenario())
+
+
+def test_functions_that_describe_objects_let_other_tasks_run(monkeypatch):
+    query = "SELECT count(pg_get_indexdef(o)) FROM unnest($1::oid[]) o"
+    turns = []
+    find_index = functions.find_index
+
+    def note_turn(*arguments):
+        turns.append(0)
+        asyncio.get_running_loop().call_soon(turns.append, 1)
+        return find_index(*arguments)
+
+    async def scenario():
+        await rows(await Database().session(), query, [1] * 500)
+
+    monkeypatch.setattr(functions, "find_index", note_turn)
+    run_async(scenario())
+    assert 1 in turns[:250]
+
+
+def test_parts_with_the_oids_of_an_older_release_are_found_by_key(built):
+    query = "SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = 't1'::regclass AND contype = 'c'"
+
+    async def scenario():
+        session = await tenants(Database(Since.STABLE_OIDS - 1))
+        assert await rows(session, query) == [("CHECK ((a >= 0))",)]
+
+    run_async(scenario())
+    assert set(built) == {"t1"}
+
+
+@pytest.mark.parametrize(
+    ("condition", "count"),
+    [
+        ("relname = 'T1' COLLATE caseless", 1),
+        ("relname COLLATE caseless = ANY ('{T1,T2}')", 2),
+        ("relname = ANY (ARRAY['T1', 'T2'] COLLATE caseless)", 2),
+        ("relname = 't1 '::char(3)", 1),
+        ("relname = ANY ('{{t1,NULL},{t2,t1}}'::text[])", 2),
+        ("relname IN ('t1', 't2') AND relname IN ('t2', 't0', NULL)", 1),
+        ("relname = 't1' OR relname = 't2'", 2),
+        ("relname ~ '^(t1|t2)$'", 2),
+        ("relname ~* '^(T1)$'", 1),
+        ("relname <> ALL ('{t1}'::name[]) AND relname LIKE 't_'", 2),
+        ("oid = ANY (ARRAY['t1', 't2']::regclass[])", 2),
+        ("oid = 't1'::regclass::bigint", 1),
+        ("oid::regclass IN ('t1', 't2')", 2),
+        ("oid = NULL", 0),
+    ],
+)
+def test_keys_leave_out_no_row_that_the_condition_allows(condition, count):
+    async def scenario():
+        session = await tenants(Database(), 3)
+        options = "provider = icu, locale = 'und-u-ks-level2', deterministic = false"
+        await session.execute(f"CREATE COLLATION caseless ({options})")
+        assert await rows(session, f"SELECT count(*) FROM pg_class WHERE {condition}") == [(count,)]
+
+    run_async(scenario())

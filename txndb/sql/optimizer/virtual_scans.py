@@ -85,6 +85,8 @@ def _keys(scan: lo.VirtualScan, condition: Expr) -> Iterator[ph.VirtualKey]:
 def _position(scan: lo.VirtualScan, side: Expr, value_type: SqlType, *values: Expr) -> int | None:
     """Return the position of the column `side`, if it is an oid or a name that can be looked up by these values."""
     column = strip_widening(side)
+    while isinstance(column, Call) and column.cast and {column.type.oid, column.args[0].type.oid} <= _OIDS:
+        column = column.args[0]
     if not isinstance(column, Col) or not all(map(_is_known_before_scan, values)):
         return None
     types = (column.type, side.type, value_type)
