@@ -39,6 +39,7 @@ IN_SCHEMA = [
 OF_ONE_TENANT = [
     *(query.format("= 's1'") for query in IN_SCHEMA),
     "SELECT * FROM pg_class WHERE relname ~ '^(s1t)$' COLLATE pg_catalog.default",
+    "SELECT relname FROM pg_class WHERE relkind = 'r' AND pg_table_is_visible(oid)",
     "SELECT * FROM pg_class WHERE relname::text = ANY (ARRAY['s1t'::varchar])",
     "SELECT * FROM pg_attribute WHERE attrelid = 's1.p'::regclass::int",
     "SELECT * FROM pg_attribute WHERE attrelid = 's1.p'::regclass::bigint",

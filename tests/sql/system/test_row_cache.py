@@ -309,3 +309,16 @@ def test_keys_leave_out_no_row_that_the_condition_allows(condition, count):
         assert await rows(session, f"SELECT count(*) FROM pg_class WHERE {condition}") == [(count,)]
 
     run_async(scenario())
+
+
+def test_visible_relations_are_the_same_by_key_and_by_a_full_scan():
+    query = "SELECT oid FROM pg_class WHERE pg_table_is_visible(oid)"
+
+    async def scenario():
+        session = await Database().session()
+        assert not (await outcome(session, f"{SETUP}; CREATE TEMP TABLE t0 (id serial PRIMARY KEY)")).error
+        for path in ("public", "s1, s0, pg_temp", "''", 'information_schema, "$user", missing, s0'):
+            await session.execute(f"SET search_path = {path}")
+            assert await rows(session, query) == await rows(session, f"{query} OR oid = 0")
+
+    run_async(scenario())

@@ -53,7 +53,7 @@ def plan_virtual_filter(
         if key is not None:
             keys.append(key)
         if key is not None and key.column in table.rows_per_key:
-            count = len(key.values)
+            count = max(1, len(key.values))
             if key.form == "array":
                 count = round(context.estimator.array_sizes.get(key.values[0], _ARRAY_ITEMS))
             rows = min(rows, count * table.rows_per_key[key.column])
@@ -74,6 +74,12 @@ def _keys(scan: lo.VirtualScan, condition: Expr) -> Iterator[ph.VirtualKey]:
         case Call(operator=True, name="~", args=(side, value)):
             if (column := _position(scan, side, value.type, value)) is not None:
                 yield ph.VirtualKey(column, "pattern", (value,))
+        case Call(name="pg_table_is_visible", args=(Col() as oid,), needs="session") if (
+            scan.table.name == "pg_class"
+        ):
+            names = [column.name for column in scan.table.columns]
+            if oid.id == scan.columns[names.index("oid")].id and not isinstance(condition.fn, RoutineCall):
+                yield ph.VirtualKey(names.index("relnamespace"), "search path", ())
         case InList(arg=side, items=items):
             if (column := _position(scan, side, side.type, *items)) is not None:
                 yield ph.VirtualKey(column, "list", items)

@@ -282,11 +282,12 @@ class AppendRows(Physical, frozen=True, eq=False, kw_only=True):
 class VirtualKey(msgspec.Struct, frozen=True):
     """The values that a filter allows in the column at position `column` of a virtual table.
 
-    They are given as a `list` of expressions, as one `array`, or as a regular expression (`pattern`).
+    They are given as a `list` of expressions, as one `array`, or as a regular expression (`pattern`). The form
+    `search path` has no expressions, and allows the oids of the schemas in which an unqualified name can be found.
     """
 
     column: int
-    form: Literal["list", "array", "pattern"]
+    form: Literal["list", "array", "pattern", "search path"]
     values: tuple[Expr, ...]
 
 

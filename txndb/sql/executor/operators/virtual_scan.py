@@ -10,6 +10,8 @@ from typing import Final
 from txndb.errors import SqlError
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import interruptible
+from txndb.sql.catalog.descriptors import PG_CATALOG_OID
+from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID
 from txndb.sql.catalog.virtual import RowRequest, VirtualTable, session_of
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
@@ -37,6 +39,10 @@ def _wanted_values(x: ExecContext, keys: Sequence[KeyCode]) -> dict[int, Collect
             continue  # The filter raises the error, if it gets to this condition.
         if key.form == "array":
             values = list(elements(values[0] or []))
+        elif key.form == "search path":
+            info = session_of(x.env).info
+            schemas = x.catalog.tracking(None).schemas_named(info.database_id, info.search_path)
+            values = (PG_CATALOG_OID, INFORMATION_SCHEMA_OID, *(schema.id for schema in schemas))
         elif key.form == "pattern":
             if (name := re.fullmatch(_ONE_NAME, values[0] or "")) is None:
                 continue
