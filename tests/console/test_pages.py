@@ -17,6 +17,7 @@ from txndb.console.console import PAGES, Console
 from txndb.console.history import SAMPLE_US, SAMPLES_MAX, Sample, Window, percentile_us, resample
 from txndb.console.statements import _with_plan
 from txndb.releases.versions import Since
+from txndb.sql.catalog import store
 from txndb.sql.catalog.activity import StatementKey
 from txndb.sql.explain import describe
 from txndb.sql.plan import physical
@@ -171,6 +172,19 @@ def test_console_shows_data_from_all_nodes_with_sql_literals_redacted_and_html_e
         for value in ("<b>", "²", "9" * 30, "-1", "0"):
             options = dict.fromkeys(("page", "sort", "table", "by", "window", "node"), value)
             assert "<b>" not in world.html(name, **options).partition("<main>")[2].replace("</h2><b>", "")
+
+
+def test_tables_page_decodes_no_unchanged_descriptor(monkeypatch):
+    world = ConsoleWorld(ranges=1, rebalance=False)
+    decoded = []
+    decode = store.decode_descriptor
+    monkeypatch.setattr(store, "decode_descriptor", lambda row: decoded.append(decode(row)) or decoded[-1])
+    for name in ("first", "second"):
+        decoded.clear()
+        world.sql(f"CREATE TABLE {name} (k int)")
+        assert f"{name} | defaultdb.public" in world.text("tables")
+        world.wait(5)
+    assert {found.name for found in decoded} <= {"first", "second"}
 
 
 def test_console_lists_running_and_finished_index_build_jobs():

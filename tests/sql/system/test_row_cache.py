@@ -138,6 +138,21 @@ def test_rows_are_shared_and_ddl_rebuilds_only_those_of_what_it_changed(built, m
     assert built == ["t1"]
 
 
+def test_rows_follow_an_object_that_they_reach_only_through_another():
+    query = "SELECT collation_schema FROM information_schema.columns WHERE table_name = 't'"
+
+    async def scenario():
+        session = await Database().session()
+        await outcome(
+            session, 'CREATE SCHEMA s; CREATE COLLATION s.c FROM "C"; CREATE TABLE t (a text COLLATE s.c)'
+        )
+        assert await rows(session, query) == [("s",)]
+        await session.execute("ALTER SCHEMA s RENAME TO renamed")
+        assert await rows(session, query) == [("renamed",)]
+
+    run_async(scenario())
+
+
 def test_cursor_that_outlasts_its_search_path_leaves_no_wrong_text_for_others(monkeypatch):
     monkeypatch.setattr(row_cache, "BATCH_ROWS", 1)
     query = "SELECT definition FROM pg_views WHERE schemaname = 'public'"
@@ -191,11 +206,15 @@ def test_building_rows_can_be_canceled_and_keeps_its_progress(built, monkeypatch
 
     async def scenario():
         session = await tenants(Database())
-        running = asyncio.ensure_future(outcome(session, query))
-        while not built:
-            await asyncio.sleep(0)
-        session.cancel()
-        assert (await running).error == "57014"
+        keep_piece = row_cache.RowCache.keep_piece
+
+        def keep_and_cancel(*arguments):
+            keep_piece(*arguments)
+            if len(built) == 1:
+                asyncio.get_running_loop().call_soon(session.cancel)
+
+        monkeypatch.setattr(row_cache.RowCache, "keep_piece", keep_and_cancel)
+        assert (await outcome(session, query)).error == "57014"
         assert len(built) < 12
         assert await rows(session, query) == [(12,)]
 
