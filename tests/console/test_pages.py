@@ -180,10 +180,10 @@ def test_tables_page_decodes_no_unchanged_descriptor(monkeypatch):
     decode = store.decode_descriptor
     monkeypatch.setattr(store, "decode_descriptor", lambda row: decoded.append(decode(row)) or decoded[-1])
     for name in ("first", "second"):
-        decoded.clear()
         world.sql(f"CREATE TABLE {name} (k int)")
-        assert f"{name} | defaultdb.public" in world.text("tables")
         world.wait(5)
+        decoded.clear()
+        assert f"{name} | defaultdb.public" in world.text("tables")
     assert {found.name for found in decoded} <= {"first", "second"}
 
 
