@@ -230,10 +230,14 @@ class SqlNode:
         """Return the login attributes of a role, or None if it does not exist."""
         return await find_login(self.services, user)
 
+    def last_known_catalog(self) -> Catalog | None:
+        """Return the newest catalog that this node has read. Even an idle node keeps it nearly current."""
+        catalogs = filter(None, (self.leases.last_catalog(), self.replication.subscriptions.catalog))
+        return max(catalogs, key=lambda known: known.version, default=None)
+
     async def find_last_known_login(self, user: str) -> Login | None:
         """Like `find_login`, but in the last catalog that this node has read. It needs no quorum, and may be stale."""
-        catalogs = filter(None, (self.leases.last_catalog(), self.replication.subscriptions.catalog))
-        catalog = max(catalogs, key=lambda known: known.version, default=None)
+        catalog = self.last_known_catalog()
         return None if catalog is None else login_in(catalog, user, self.services.wall_us())
 
     @property

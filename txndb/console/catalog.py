@@ -41,7 +41,7 @@ class CatalogReader:
 
     async def _load(self) -> None:
         """Read only the descriptors that have changed since the newest catalog that the node has in memory."""
-        known = self._node.sql.leases.last_catalog()
+        known = self._node.sql.last_known_catalog()
         if known is None or known.version < self._catalog.version:
             known = self._catalog
         now = self._node.snapshot()
