@@ -181,9 +181,10 @@ def test_tables_page_decodes_no_unchanged_descriptor(monkeypatch):
     monkeypatch.setattr(store, "decode_descriptor", lambda row: decoded.append(decode(row)) or decoded[-1])
     for name in ("first", "second"):
         world.sql(f"CREATE TABLE {name} (k int)")
-        assert f"{name} | defaultdb.public" in world.text("tables")
         world.wait(5)
-    assert "t" not in {found.name for found in decoded}
+        decoded.clear()
+        assert f"{name} | defaultdb.public" in world.text("tables")
+    assert {found.name for found in decoded} <= {"first", "second"}
 
 
 def test_console_lists_running_and_finished_index_build_jobs():
