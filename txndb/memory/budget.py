@@ -56,6 +56,7 @@ class MemoryKind(StrEnum):
     CATALOG_ROWS = "catalog rows"
     NOTICES = "notices"
     PREPARED_STATEMENTS = "prepared statements"
+    PLANS = "plans"
     SETTINGS = "settings"
     SAVEPOINTS = "savepoints"
     NOTIFICATIONS = "notifications"

@@ -46,6 +46,7 @@ def recording(catalog: Catalog, keys: set[LookupKey]) -> Iterator[Catalog]:
     token = USER_TYPE_OWNERS.set((recorder.descriptors, *USER_TYPE_OWNERS.get()))
     try:
         yield recorder
+        keys.update(*recorder.reused or ())
     finally:
         USER_TYPE_OWNERS.reset(token)
 
