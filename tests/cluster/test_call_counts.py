@@ -6,20 +6,13 @@ more calls must raise the recorded count, and one that saves many must lower it.
 
 from __future__ import annotations
 
-import sys
-from pathlib import Path
-
 import pytest
 
-import txndb
+from tests.support.call_counts import count_calls
 from txndb.testing.world import SimulatedCluster
 
 LEASEHOLDER, OTHER_NODE = 1, 2
 RUNS = 20
-PACKAGE = Path(txndb.__file__).parent
-NOT_OF_NODES = tuple(str(PACKAGE / name) for name in ("client", "sim", "testing", "tools"))
-INLINED = ("<listcomp>", "<setcomp>", "<dictcomp>")
-"""These are not calls from Python 3.12 on."""
 
 SCHEMA = """
 CREATE TABLE accounts (id int PRIMARY KEY, balance int NOT NULL) WITH (autovacuum_enabled = off);
@@ -48,27 +41,6 @@ RECORDED_CALLS = {
     ("order", OTHER_NODE): 1554,
     ("transfer", OTHER_NODE): 1911,
 }
-
-
-def count_calls(work):
-    """Count how often a function of a node starts or resumes during `work`."""
-    count = 0
-
-    def on_event(frame, event, _):
-        nonlocal count
-        if event == "call" and frame.f_code.co_name not in INLINED:
-            path = frame.f_code.co_filename
-            count += path == "<generated>" or (
-                path.startswith(str(PACKAGE)) and not path.startswith(NOT_OF_NODES)
-            )
-
-    previous = sys.getprofile()
-    sys.setprofile(on_event)
-    try:
-        work()
-    finally:
-        sys.setprofile(previous)
-    return count
 
 
 @pytest.mark.parametrize(("name", "gateway"), RECORDED_CALLS)

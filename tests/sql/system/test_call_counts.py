@@ -1,9 +1,10 @@
 """Keeps queries of the system tables from growing faster than their results, by counting calls at two sizes."""
 
-import asyncio
+from functools import partial
+from itertools import count
 
-from tests.cluster.test_call_counts import count_calls
-from tests.support.sql.harness import Database, outcome
+from tests.support.call_counts import count_calls
+from txndb.testing.world import SimulatedCluster
 
 SMALL, LARGE = 3, 15
 TENANT = """
@@ -50,30 +51,31 @@ OF_ALL_TENANTS = [query.format("~ '^s[0-9]'") for query in IN_SCHEMA]
 
 
 def test_query_after_ddl_costs_calls_only_for_the_tenants_that_it_is_about():
-    with asyncio.Runner() as runner:
-
-        async def open_session():
-            return await Database().postgres18_session()
-
-        session = runner.run(open_session())
-
-        def run(sql):
-            result = runner.run(outcome(session, sql))
-            assert not result.error, (sql, result.message)
-            return result.rows
+    with SimulatedCluster(1, error_bound_us=0, compatibility="postgres18") as world:
+        run = world.connect(autocommit=True).execute
+        run("CREATE SCHEMA other")
+        others = count()
 
         def calls_after_ddl(query):
-            assert run(query), query
-            run(
-                "ALTER SEQUENCE s0.s0t_id_seq INCREMENT 1; COMMENT ON VIEW s0.v IS NULL; CREATE TABLE other ()"
-            )
-            run("DROP TABLE other")
+            run(f"CREATE SEQUENCE other.q{next(others)}")
             return count_calls(lambda: run(query))
+
+        def fewest_calls(query):
+            assert run(query).fetchall(), query
+            return min(calls_after_ddl(query) for _ in range(2))  # Background work may coincide with one run.
 
         counts = []
         for numbers in (range(SMALL), range(SMALL, LARGE)):
             run(";".join(TENANT.format(s=f"s{number}") for number in numbers))
-            counts.append({query: calls_after_ddl(query) for query in OF_ONE_TENANT + OF_ALL_TENANTS})
+            counts.append({query: fewest_calls(query) for query in OF_ONE_TENANT + OF_ALL_TENANTS})
     small, large = counts
     growth_max = dict.fromkeys(OF_ONE_TENANT, 1.1) | dict.fromkeys(OF_ALL_TENANTS, LARGE / SMALL)
     assert not [query for query, factor in growth_max.items() if large[query] > factor * small[query]]
+
+
+def test_array_of_oids_is_not_searched_anew_for_each_row():
+    query = "SELECT count(*) FROM generate_series(1, 200) g WHERE g::oid = ANY (%s::oid[])"
+    with SimulatedCluster(1, error_bound_us=0) as world:
+        work = partial(world.connect(autocommit=True).execute, query, [list(range(1000, 1200))])
+        work()
+        assert count_calls(work) < 20 * 200
