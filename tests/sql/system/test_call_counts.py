@@ -1,6 +1,5 @@
 """Keeps queries of the system tables from growing faster than their results, by counting calls at two sizes."""
 
-from functools import partial
 from itertools import count
 
 from tests.support.call_counts import count_calls
@@ -71,11 +70,3 @@ def test_query_after_ddl_costs_calls_only_for_the_tenants_that_it_is_about():
     small, large = counts
     growth_max = dict.fromkeys(OF_ONE_TENANT, 1.1) | dict.fromkeys(OF_ALL_TENANTS, LARGE / SMALL)
     assert not [query for query, factor in growth_max.items() if large[query] > factor * small[query]]
-
-
-def test_array_of_oids_is_not_searched_anew_for_each_row():
-    query = "SELECT count(*) FROM generate_series(1, 200) g WHERE g::oid = ANY (%s::oid[])"
-    with SimulatedCluster(1, error_bound_us=0) as world:
-        work = partial(world.connect(autocommit=True).execute, query, [list(range(1000, 1200))])
-        work()
-        assert count_calls(work) < 20 * 200

@@ -15,6 +15,7 @@ from txndb.releases.versions import Since
 from txndb.sql import bridge
 from txndb.sql.catalog.readset import relations_of
 from txndb.sql.catalog.virtual import RowRequest
+from txndb.sql.executor import codegen
 from txndb.sql.system import functions, pieces, row_cache
 from txndb.sql.system.lookup import find_row
 from txndb.sql.types.core import NAME, OID
@@ -320,5 +321,16 @@ def test_visible_relations_are_the_same_by_key_and_by_a_full_scan():
         for path in ("public", "s1, s0, pg_temp", "''", 'information_schema, "$user", missing, s0'):
             await session.execute(f"SET search_path = {path}")
             assert await rows(session, query) == await rows(session, f"{query} OR oid = 0")
+
+    run_async(scenario())
+
+
+def test_array_of_keys_is_not_searched_anew_for_each_row(monkeypatch):
+    monkeypatch.delattr(codegen, "_quantified")  # This is the linear search.
+    query = "SELECT relname FROM pg_class WHERE oid = ANY ($1::oid[]) AND relname = ANY ($2::text[])"
+
+    async def scenario():
+        session = await Database().session()
+        assert await rows(session, query, [1247, 1259], ["pg_class", "pg_proc"]) == [("pg_class",)]
 
     run_async(scenario())
