@@ -13,19 +13,19 @@ from txndb.sql.catalog.descriptors import PG_CATALOG_OID, TableDesc
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, by_oid
 from txndb.sql.catalog.virtual import CatalogContext, RowRequest
 from txndb.sql.large_values import PAUSING, Pausing
-from txndb.sql.system.relations import Row, no_rows
+from txndb.sql.system.relations import Row
 
 _SYSTEM_COLUMNS: Final = ("tableoid", "ctid", "xmin", "xmax", "cmin", "cmax")
 
 
 def find_rows(context: CatalogContext, relation: str, **key: Datum) -> list[Row]:
-    """Return the rows of a pg_catalog relation that have these values. Sizes and printed SQL are left out of them."""
+    """Return the rows of a pg_catalog relation that have these values. They may lack sizes and printed SQL."""
     table = context.virtual.find("pg_catalog", relation, context.info.postgres)
     assert table is not None
-    if table.scan is None:
-        assert table.rows is no_rows
-        return []
     names = [column.name for column in table.columns]
+    if table.scan is None:
+        rows = (dict(zip(names, row, strict=True)) for row in table.rows(context.catalog, context.info))
+        return [row for row in rows if all(row[name] == value for name, value in key.items())]
     request = RowRequest({names.index(name): (value,) for name, value in key.items()}, ())
     read: partial[list[Any]] = partial(list, table.scan(context.catalog, context.info, request))
     batches = read() if PAUSING.get() is Pausing.YIELDS else uninterruptible(read)
