@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.call_counts import count_calls
+from tests.support.calls import count_calls
 from txndb.testing.world import SimulatedCluster
 
 LEASEHOLDER, OTHER_NODE = 1, 2

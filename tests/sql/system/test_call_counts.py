@@ -2,7 +2,7 @@
 
 from itertools import count
 
-from tests.support.call_counts import count_calls
+from tests.support.calls import count_calls
 from txndb.testing.world import SimulatedCluster
 
 SMALL, LARGE = 3, 15
