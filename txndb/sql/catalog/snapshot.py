@@ -15,7 +15,7 @@ Invariants:
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 
 from txndb.sql.catalog.compat import older_spelling
@@ -42,7 +42,7 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 from txndb.sql.catalog.newer_facts import FactsByTable, NewerFacts
-from txndb.sql.catalog.persistent import PersistentMap
+from txndb.sql.catalog.persistent import PersistentMap, RecordingMap
 from txndb.sql.catalog.readset import (
     SHARED_OBJECTS,
     SUBSCRIPTIONS,
@@ -130,8 +130,8 @@ class Catalog:
         self.reused: set[CacheInputs] | None = None
         """While a value is computed for a cache, the inputs of the other cached values that it uses."""
         self.derived: dict[object, object] = {}
-        """A cache of values computed from exactly this catalog, such as the rows of virtual tables. Any change starts
-        an empty one.
+        """A cache of values computed from exactly this catalog, such as the results of privilege checks. Any change
+        starts an empty one.
         """
         self.memo = Memo()
         """A cache that is shared with later catalog versions, for values such as row codecs that stay valid across
@@ -214,6 +214,15 @@ class Catalog:
         made.reused = set()
         return made
 
+    def recording_everything(self, uses: set[LookupKey]) -> Catalog:
+        """Like `recording`, but also record reads of `descriptors`, and use no cache that could hide a look-up."""
+        made = self.recording(uses)
+        made.inputs = uses
+        made.descriptors = RecordingMap(self.descriptors, uses)
+        made.derived = {}
+        made.memo = Memo()
+        return made
+
     def cached(self, key: object, compute: Callable[[Catalog], T]) -> T:
         """Return `compute(catalog)`, which is called again only when something that it has looked up has changed.
 
@@ -256,6 +265,10 @@ class Catalog:
     def entry(self, key: LookupKey) -> object:
         """Return the catalog's entry for a look-up key. Its identity changes whenever the look-up's result does."""
         return self._named.get(key) or self._groups.get(key)
+
+    def ids_under(self, key: LookupKey) -> Collection[int]:
+        """Return the ids of the objects that a look-up key finds. This adds nothing to the read set."""
+        return [found.id for found in self._named.get(key, ())] or self._groups.get(key, ())
 
     def note(self, keys: Iterable[LookupKey]) -> None:
         """Record these look-up keys as read, for example when a cached result that depends on them is reused."""
@@ -520,6 +533,10 @@ class Catalog:
         self.note((key,))
         return [found for found in self._groups.get(key, _NOTHING).values() if isinstance(found, kind)]
 
+    def objects(self, database_id: int, kind: Any) -> list[Any]:
+        """Return a database's objects of one class or a union of classes, which must not be schemas."""
+        return self._list(relations_of(database_id), kind)
+
     def tables(self, database_id: int) -> list[TableDesc]:
         return self._list(relations_of(database_id), TableDesc)
 
@@ -636,6 +653,9 @@ class CacheInputs:
                 keys = keys.difference(part._entries)
         self._entries = {key: catalog.entry(key) for key in keys}
         self._stamp = catalog.stamp
+
+    def __iter__(self) -> Iterator[LookupKey]:
+        return (key for part in (self, *self._reused) for key in part._entries)
 
     def __len__(self) -> int:
         return len(self._entries)

@@ -1,13 +1,22 @@
 """Virtual tables, such as those of pg_catalog, and the session state that they and SQL functions can read.
 
-A registry maps (schema, name) to a `VirtualTable`. Its rows are computed once per scan, from the statement's catalog
-and the session's state, and are not stored.
+A registry maps (schema, name) to a `VirtualTable`. Its rows are not stored, but computed from the statement's catalog
+and the session's state.
 """
 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any, Final, Literal, NamedTuple, Protocol
@@ -254,8 +263,6 @@ class SessionInfo(msgspec.Struct):
     """The activity of the cluster's sessions when this session last fetched it."""
     blocking: tuple[float, dict[int, list[int]]] | None = None
     """The blockers of each process as the running statement has last fetched them, after the loop time of that."""
-    last_values: dict[int, int] = {}
-    """The last value of each sequence that was used, as pg_sequences last read them."""
     progress: IndexProgress | None = None
     """The progress of the session's CREATE INDEX CONCURRENTLY."""
     copying: CopyProgress | None = None
@@ -337,6 +344,17 @@ class VirtualColumn(msgspec.Struct, frozen=True):
     """A system column is hidden from `*`, and comes after the other columns."""
 
 
+class RowRequest(NamedTuple):
+    """What a scan wants of a virtual table. Columns are given by their positions."""
+
+    keys: Mapping[int, Collection[Datum]] = {}
+    """Only rows with one of these values in each of these columns are wanted. No value is NULL."""
+    needed: Collection[int] | None = None
+    """The columns that are read, or None for all. The others may have any value."""
+
+
+Scan = Callable[[Catalog, SessionInfo, RowRequest], Iterator[list[tuple[Datum, ...]]]]
+"""Yields the requested rows in batches, which may be empty. It has yield points (`txndb.sql.bridge`)."""
 Rows = Callable[[Catalog, SessionInfo], Iterable[tuple[Datum, ...]]]
 StoredRows = Callable[[Catalog, SessionInfo, ReadView, int | None], AsyncIterator[list[tuple[Datum, ...]]]]
 """Yields batches of rows from storage. Given an oid, it may leave out those that have another in their first column."""
@@ -363,8 +381,6 @@ class VirtualTable(msgspec.Struct, frozen=True, eq=False):
     oid: int = 0
     of_cluster: bool = False
     """Whether the rows come from `SessionInfo.survey`, which must be fetched from all nodes."""
-    of_sequences: bool = False
-    """Whether the rows show `SessionInfo.last_values`, for which the sequence counters must be read."""
     fetch: Callable[[Catalog], Awaitable[list[tuple[Datum, ...]]]] | None = None
     """An async function that produces the rows instead of `rows`, for a table whose data must be awaited."""
     stored_rows: StoredRows | None = None
@@ -377,6 +393,10 @@ class VirtualTable(msgspec.Struct, frozen=True, eq=False):
     """Whether `rows` hides what the user may not see, so that everyone may read this txndb-specific table."""
     postgres: PostgresVersion | None = None
     """The version whose form of the relation this is, or None if all versions have the same."""
+    scan: Scan | None = None
+    """Produces the same rows as `rows`, but by key, and from a cache if they depend only on the catalog."""
+    rows_per_key: Mapping[int, float] = {}
+    """For each column by which `scan` finds rows without visiting others: the expected rows for one value."""
 
     @property
     def is_public(self) -> bool:
@@ -429,7 +449,7 @@ def session_of(env: EvalContext) -> CatalogContext:
 def untracked(fn: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap a SQL function `fn(env, *args)` so that its catalog look-ups cause no conflicts with DDL (rule D10).
 
-    The function must never wait, because the session's catalog is swapped for an untracked one during the call.
+    The function may pause, but must run no statement, because the session's catalog is swapped during the call.
     """
 
     def call(env: EvalContext, *args: Datum) -> Datum:
@@ -468,6 +488,7 @@ class VirtualSchemas:
         names: NameSource | None = None,
     ) -> None:
         self._tables: dict[tuple[str, str, int], VirtualTable] = {}
+        self._by_oid: dict[tuple[int, int], VirtualTable] = {}
         self._functions: dict[tuple[str, int], CatalogFunction] = {}
         self.names = names
         for table in tables:
@@ -493,6 +514,12 @@ class VirtualSchemas:
     def register(self, table: VirtualTable) -> None:
         for major in BY_MAJOR if table.postgres is None else (table.postgres.major,):
             self._tables[table.schema, table.name, major] = table
+            if table.schema != INTERNAL:
+                self._by_oid[table.oid, major] = table
+
+    def by_oid(self, oid: int, postgres: PostgresVersion) -> VirtualTable | None:
+        """Return the virtual table outside `txndb_internal` that has this oid, or None."""
+        return self._by_oid.get((oid, postgres.major))
 
     def find(self, schema: str, name: str, postgres: PostgresVersion) -> VirtualTable | None:
         """Return the virtual table with this schema and name, or None. Tables of extensions are found by `find_member`
