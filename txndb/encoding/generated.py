@@ -22,7 +22,7 @@ def define(source: str, scope: dict[str, Any], name: str) -> Any:
     Source that is nested too deeply raises `SyntaxError`, `MemoryError` or `RecursionError`.
     """
     exec(_compiled(source) if len(source) <= TEXT_CHARS_MAX else _compile(source), scope)
-    return scope[name]
+    return scope.pop(name)  # In its own globals, it would be a reference cycle.
 
 
 def _compile(source: str) -> CodeType:

@@ -1,7 +1,9 @@
 """A statement pays only for the partitions that it uses, and gives the results of a plain table."""
 
 import asyncio
+import gc
 import re
+import weakref
 from collections import defaultdict
 from random import Random
 
@@ -190,6 +192,25 @@ def test_plan_cache_keeps_to_its_bytes_and_charges_the_budget(monkeypatch):
         assert services.budget.bytes_by_kind["plans"] == plans.size_bytes - 50_000
         plans.clear()
         assert plans.size_bytes == services.budget.bytes_by_kind["plans"] == 0
+
+    run_async(run())
+
+
+def test_evicted_plan_is_freed_without_the_garbage_collector():
+    async def run():
+        session = await new_session()
+        await run_script(session, "CREATE TABLE t (k int PRIMARY KEY, v int); CREATE INDEX ON t (v)")
+        await rows(session, "DELETE FROM t WHERE v = 1")
+        plans = session.services.plans
+        references = []
+        plans.remove_if(lambda entry: isinstance(entry, bool) or references.append(weakref.ref(entry)))
+        await rows(session, "SELECT 1")
+        gc.disable()
+        try:
+            plans.clear()
+            assert references and not any(reference() for reference in references)
+        finally:
+            gc.enable()
 
     run_async(run())
 

@@ -18,7 +18,7 @@ BASE_BYTES: Final = 16 * 1024 * 1024
 BUDGET_DIVISOR: Final = 8
 """Beyond that, the cache takes at most this part of the working memory."""
 PLAN_BYTES: Final = 8 * 1024
-STEP_BYTES: Final = 200
+STEP_BYTES: Final = 150
 
 
 def compiled_bytes(steps: int) -> int:

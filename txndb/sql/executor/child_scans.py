@@ -60,9 +60,7 @@ class _CompiledScan:
         catalog.note_inputs((scan.table.id,))
         plan, choices = kind.planner.plan(scan, session_of(x.env).info, x.env, x.params, x.locks_reads)
         self.operator = kind.compile(catalog, plan, self.footprint)
-        self.variants = (
-            None if choices is None else PlanVariants(self.operator, choices, kind.compile, self.footprint)
-        )
+        self.variants = None if choices is None else PlanVariants(choices, kind.compile, self.footprint)
         self.inputs = CacheInputs(catalog)
 
 
@@ -96,4 +94,8 @@ class ChildOperators:
             await x.yield_to_loop(COMPILE_ROWS)
             compiled = await interruptible(partial(_CompiledScan, kind, self._scans.of(table_id), x))
             cache.put(key, compiled, compiled.footprint)
-        return compiled.operator if compiled.variants is None else await compiled.variants.choose(x)
+        return (
+            compiled.operator
+            if compiled.variants is None
+            else await compiled.variants.choose(compiled.operator, x)
+        )

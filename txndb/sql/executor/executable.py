@@ -112,9 +112,7 @@ class Executable:
         self._has_many_rows = _may_be_long(plan.root)
         self.may_be_long = self.read_only and self._has_many_rows
         """Whether a query may return too many rows to hold in memory."""
-        self._variants = (
-            None if plan.choices is None else PlanVariants(self, plan.choices, self._custom, self.footprint)
-        )
+        self._variants = None if plan.choices is None else PlanVariants(plan.choices, _custom, self.footprint)
         root = plan.root
         self.only_inserts = isinstance(root, InsertPlan) and root.conflict is None
         """Whether this is an INSERT without ON CONFLICT, so that every key that it locks exclusively must be absent."""
@@ -132,11 +130,6 @@ class Executable:
         self.may_run_by_key = self.by_key is not None
         """Whether this plan, or one of the custom plans that were made for it, has a function by key."""
         self.may_be_batched = self.by_key is not None and self.by_key.may_be_batched and not self.has_variants
-
-    def _custom(self, catalog: Catalog, plan: Plan, footprint: Footprint) -> Executable:
-        made = Executable(catalog, plan, footprint=footprint)
-        self.may_run_by_key |= made.by_key is not None
-        return made
 
     def _build(self, builder: Builder) -> None:
         plan = self.plan
@@ -178,13 +171,17 @@ class Executable:
 
     async def for_execution(self, x: ExecContext) -> Executable:
         """Return the plan to run for the parameter values in `x`: a custom plan for such values, or this one."""
-        return self if self._variants is None else await self._variants.choose(x)
+        if self._variants is None:
+            return self
+        chosen = await self._variants.choose(self, x)
+        self.may_run_by_key |= chosen.by_key is not None
+        return chosen
 
     def keyed_variant(
         self, params: Sequence[Datum], env: EvalContext, *, locks_reads: bool
     ) -> Executable | None:
         """Return the plan that `for_execution` would, if that exists already and has a function by key."""
-        chosen = self if self._variants is None else self._variants.find(params, env, locks_reads)
+        chosen = self if self._variants is None else self._variants.find(self, params, env, locks_reads)
         return chosen if chosen is not None and chosen.by_key is not None else None
 
     def run(self, x: ExecContext) -> Coroutine[Any, Any, tuple[int, Sequence[Row]]]:
@@ -290,6 +287,10 @@ class Executable:
             if batch is None:
                 return
             yield batch
+
+
+def _custom(catalog: Catalog, plan: Plan, footprint: Footprint) -> Executable:
+    return Executable(catalog, plan, footprint=footprint)
 
 
 async def _counted(operator: Operator, x: ExecContext) -> tuple[int, Sequence[Row]]:

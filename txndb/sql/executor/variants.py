@@ -26,48 +26,55 @@ Beyond it, an execution uses the existing plan that was made for the most simila
 
 
 class PlanVariants(Generic[Planned, Compiled]):
-    """Keeps compiled plans by signature: a summary of the estimates that values lead to (`optimizer.custom_plans`)."""
+    """Keeps compiled plans by signature: a summary of the estimates that values lead to (`optimizer.custom_plans`).
+
+    The owner passes its `first` plan to each call. A reference to it would be a cycle, which outlives an eviction.
+    """
 
     def __init__(
         self,
-        first: Compiled,
         choices: Replanner[Planned],
         compile_plan: Callable[[Catalog, Planned, Footprint], Compiled],
         footprint: Footprint,
     ) -> None:
-        """`footprint` is that of the `first` plan. It grows with the custom plans that are kept."""
+        """`footprint` is that of the first plan. It grows with the custom plans that are kept."""
         self._choices = choices
         self._compile = compile_plan
         self._footprint = footprint
         self._custom_footprint = Footprint(whole=footprint)
         self._plans: dict[Signature, Compiled] = {}
-        if choices.generic_signature is not None:
-            self._plans[choices.generic_signature] = first
+        self._first_signature = choices.generic_signature
 
-    def find(self, params: Sequence[Datum], env: EvalContext, locking: bool) -> Compiled | None:
+    def find(
+        self, first: Compiled, params: Sequence[Datum], env: EvalContext, locking: bool
+    ) -> Compiled | None:
         """Return the plan for an execution, or None if it would have to be made."""
         choices = self._choices
         if choices.plans_each_time or not choices.is_current(session_of(env).info):
             return None
-        return self._plans.get(choices.signature(params, env, locking))
+        signature = choices.signature(params, env, locking)
+        return first if signature == self._first_signature else self._plans.get(signature)
 
-    async def choose(self, x: ExecContext) -> Compiled:
+    async def choose(self, first: Compiled, x: ExecContext) -> Compiled:
         """Return the plan for an execution, and make it if there is none yet."""
         info = session_of(x.env).info
         locking = x.locks_reads
         if not self._choices.is_current(info):
             self._choices = await interruptible(partial(self._choices.refreshed, info, x.env))
             self._plans = {}
+            self._first_signature = None
             self._custom_footprint.leave()
             self._custom_footprint = Footprint(whole=self._footprint)
         choices = self._choices
         plans = self._plans
         signature = choices.signature(x.params, x.env, locking)
-        if (found := plans.get(signature)) is not None and not choices.plans_each_time:
+        found = first if signature == self._first_signature else plans.get(signature)
+        if found is not None and not choices.plans_each_time:
             return found
-        is_kept = len(plans) < VARIANTS_MAX and not choices.plans_each_time
-        if len(plans) >= VARIANTS_MAX and (nearest := choices.nearest(signature, plans)) is not None:
-            return plans[nearest]
+        known = plans if self._first_signature is None else {self._first_signature: first, **plans}
+        if len(known) >= VARIANTS_MAX and (nearest := choices.nearest(signature, known)) is not None:
+            return known[nearest]
+        is_kept = len(known) < VARIANTS_MAX and not choices.plans_each_time
         footprint = self._custom_footprint if is_kept else Footprint()
 
         def make() -> Compiled:
