@@ -83,7 +83,10 @@ def _sample(cluster: LocalCluster, usage: Usage, finished: Event) -> None:
 def _sample_node(pid: int, usage: Usage, *, is_first: bool) -> None:
     workers = map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())
     memory_bytes = 0
+    command = Path(f"/proc/{pid}/cmdline").read_bytes()
     for one in (pid, *workers):
+        if one != pid and Path(f"/proc/{one}/cmdline").read_bytes() == command:
+            continue  # Until it runs its own program, a new worker shares the node's memory.
         fields = Path(f"/proc/{one}/stat").read_text().rpartition(")")[2].split()
         user_ticks, system_ticks, resident_pages = (int(fields[at]) for at in (11, 12, 21))
         ticks = user_ticks + system_ticks
