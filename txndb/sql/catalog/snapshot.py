@@ -81,6 +81,8 @@ Change = tuple[Descriptor | None, Descriptor | None]
 SearchClass = type[SearchDesc]
 
 _NOTHING: Final[PersistentMap[Any, Any]] = PersistentMap()
+CHANGES_PER_TURN: Final = 100
+"""Work on more changed objects than this lets other tasks run in between."""
 MEMO_SWEEP_MIN: Final = 256
 MEMO_WEIGHT_MAX: Final = 2 * 1024 * 1024
 _FUNCTIONS: Final = "functions"
@@ -208,6 +210,11 @@ class Catalog:
     def entry(self, key: LookupKey) -> object:
         """Return the catalog's entry for a look-up key. Its identity changes whenever the look-up's result does."""
         return self._named.get(key) or self._groups.get(key)
+
+    def group(self, key: LookupKey) -> PersistentMap[int, Descriptor]:
+        """Return by id the objects that a look-up key lists. This adds nothing to the read set."""
+        members: PersistentMap[int, Descriptor] = self._groups.get(key, _NOTHING)
+        return members
 
     def note(self, keys: Iterable[LookupKey]) -> None:
         """Record these look-up keys as read, for example when a cached result that depends on them is reused."""
@@ -613,6 +620,11 @@ class Memo:
         found = self._values.get(key)
         return found[0] if found is not None and found[1].unchanged_in(catalog) else None
 
+    def last(self, key: object) -> Any:
+        """Return the value even if it is stale, or else None."""
+        found = self._values.get(key)
+        return None if found is None else found[0]
+
     def put(self, catalog: Catalog, key: object, value: object, inputs: CacheInputs, weight: int = 0) -> None:
         if len(self._values) >= self._sweep_at:
             self._values = {k: found for k, found in self._values.items() if found[1].unchanged_in(catalog)}
@@ -632,10 +644,12 @@ def _merged(found: Iterable[Descriptor], changes: Mapping[int, Descriptor | None
     return tuple(descriptor for key in sorted(merged) if (descriptor := merged[key]) is not None)
 
 
-def write_set(before: Catalog, after: Catalog) -> frozenset[LookupKey]:
-    """Return the look-up keys whose results differ between two catalogs."""
+def write_set(
+    before: Catalog, after: Catalog, changes: Iterable[Change] | None = None
+) -> frozenset[LookupKey]:
+    """Return the look-up keys whose results differ between two catalogs, or differ because of some of the changes."""
     keys: set[LookupKey] = set()
-    for was, now in after.changes_since(before):
+    for was, now in after.changes_since(before) if changes is None else changes:
         keys |= before.dependency_keys(was) ^ after.dependency_keys(now)
         for found in (was, now):
             if found is not None:
