@@ -15,6 +15,7 @@ from txndb.sql.catalog.leases import CatalogLoader
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.catalog.temporary import without_temporary_changes
+from txndb.sql.catalog.uses import prepare_changed_keys
 from txndb.txn.api import ReadView
 from txndb.txn.reads.snapshots import SnapshotReads
 
@@ -56,6 +57,8 @@ class Installer:
             return
         known = None if self._newest is None else self._newest.catalog
         catalog = await self._load(SnapshotReads(self._node, at), version, known)
+        if (current := self._table.current) is not None and current.users:
+            await prepare_changed_keys(current.catalog, catalog)
         if self._newest is None or version > self._newest.catalog.version:
             self._newest = LoadedCatalog(catalog, at)
         if self._table.was_revoked(row.number):

@@ -9,9 +9,10 @@ The version row changes in the same transaction as any descriptor row.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+import asyncio
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from hashlib import blake2b
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 from msgspec.structs import astuple
@@ -34,10 +35,12 @@ from txndb.sql.catalog.descriptors import (
     decode_descriptor,
     encode_descriptor,
 )
-from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.snapshot import CHANGES_PER_TURN, Catalog
 from txndb.sql.types.postgres_versions import DatabaseVersions
 from txndb.txn.api import KV, Lock, ReadView, Txn
 from txndb.txn.run import run
+
+T = TypeVar("T")
 
 SYSTEM: Final = CATALOG
 """The prefix of the catalog's rows, and of `txndb.encoding.keys.STATISTICS`."""
@@ -65,6 +68,7 @@ of the descriptors that it changed.
 """
 CHANGE_LOG_IDS_MAX: Final = 10_000
 """A version that changes more ids than this is left out of the change log."""
+IDS_PER_READ: Final = 2000
 
 
 def descriptor_key(object_id: int) -> bytes:
@@ -188,17 +192,47 @@ async def load_catalog(view: ReadView, version: int, known: Catalog | None = Non
         known = Catalog(0, ())
     elif known.version == version:
         return known
-    if known.descriptors and (ids := await _changed_ids(view, range(known.version + 1, version + 1))):
-        rows = await view.get([descriptor_key(object_id) for object_id in ids])
-        made = known.with_changes([decode_descriptor(row) for row in rows if row is not None], ids)
+    ids = await _changed_ids(view, range(known.version + 1, version + 1)) if known.descriptors else None
+    made = known.with_changes((), ())
+    if ids is not None:
+        for start in range(0, len(ids), IDS_PER_READ):
+            some_ids = ids[start : start + IDS_PER_READ]
+            rows = await view.get([descriptor_key(object_id) for object_id in some_ids])
+            gone_ids = [one for one, row in zip(some_ids, rows, strict=True) if row is None]
+            made = await _with_rows(made, list(filter(None, rows)), gone_ids)
     else:
-        unseen = {encode_descriptor(found): found.id for found in known.descriptors.values()}
-        changed: list[Descriptor] = []
+        known_rows: set[bytes] = set()
+        for count, found in enumerate(known.descriptors.values(), 1):
+            known_rows.add(encode_descriptor(found))
+            if count % IDS_PER_READ == 0:
+                await asyncio.sleep(0)
+        gone = set(known.descriptors)
         async for batch in view.scan(_DESCRIPTOR, _DESCRIPTOR + b"\xff"):
-            changed += [decode_descriptor(row) for _, row in batch if unseen.pop(row, None) is None]
-        made = known.with_changes(changed, unseen.values())
+            gone.difference_update(id_in_key(key) for key, _ in batch)
+            made = await _with_rows(made, [row for _, row in batch if row not in known_rows], ())
+        made = await _with_rows(made, (), sorted(gone))
     made.version = version
     return made
+
+
+async def _with_rows(catalog: Catalog, rows: Sequence[bytes], dropped: Sequence[int]) -> Catalog:
+    """Return a catalog with stored descriptors added or replaced, and others removed. Other tasks run meanwhile."""
+    for number, (some_rows, some_dropped) in enumerate(in_batches(rows, dropped)):
+        if number:
+            await asyncio.sleep(0)
+        catalog = catalog.with_changes(map(decode_descriptor, some_rows), some_dropped)
+    return catalog
+
+
+def in_batches(put: Sequence[T], dropped: Sequence[int]) -> Iterator[tuple[Sequence[T], Sequence[int]]]:
+    """Divide a change of the catalog into parts that each take a few milliseconds."""
+    if len(put) + len(dropped) <= CHANGES_PER_TURN:
+        yield put, dropped
+        return
+    for start in range(0, len(dropped), CHANGES_PER_TURN):
+        yield (), dropped[start : start + CHANGES_PER_TURN]
+    for start in range(0, len(put), CHANGES_PER_TURN):
+        yield put[start : start + CHANGES_PER_TURN], ()
 
 
 def write_changes(txn: Txn, put: Iterable[Descriptor], dropped: Iterable[int]) -> None:

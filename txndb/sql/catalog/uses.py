@@ -7,10 +7,11 @@ conflict is still a shared key. A change disturbs every use, unless this module 
 
 from __future__ import annotations
 
+import asyncio
 import enum
 from collections.abc import Collection, Iterable, Iterator
 from functools import lru_cache
-from typing import Final
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -34,7 +35,7 @@ from txndb.sql.catalog.readset import (
     role_attributes,
     writers_of,
 )
-from txndb.sql.catalog.snapshot import Catalog, Change, affected_relatives, write_set
+from txndb.sql.catalog.snapshot import CHANGES_PER_TURN, Catalog, Change, affected_relatives, write_set
 
 Keys = frozenset[LookupKey]
 NO_KEYS: Final[Keys] = frozenset()
@@ -53,6 +54,7 @@ class Use(enum.StrEnum):
     """Any earlier statement. DDL waits for it out of courtesy, and no safety depends on that."""
 
 
+_CHANGED_KEYS: Final = "changed keys"
 _ALL_USES: Final = (Use.RUNNING, Use.WRITTEN, Use.FINISHED)
 _USES_OF_LOCK: Final = (Use.RUNNING, Use.BEFORE_WRITE)
 
@@ -101,11 +103,30 @@ def counter_keys(sequence_id: int) -> Keys:
 
 def changed_keys(before: Catalog, after: Catalog) -> Keys:
     """Return the plain and the qualified keys whose holders conflict with a change of the catalog."""
-    keys = set(write_set(before, after))
-    for lookups, uses in _disturbed(after.changes_since(before), after):
+    known: Any = after.derived.get(_CHANGED_KEYS)
+    if known is None or known[0] is not before.stamp:
+        keys = frozenset(_keys_of(before, after, after.changes_since(before)))
+        known = after.derived[_CHANGED_KEYS] = before.stamp, keys
+    return cast(Keys, known[1])
+
+
+async def prepare_changed_keys(before: Catalog, after: Catalog) -> None:
+    """If a change is large, compute its `changed_keys` while other tasks run, so that the next call is quick."""
+    changes = after.changes_since(before)
+    if len(changes) > CHANGES_PER_TURN:
+        keys: set[LookupKey] = set()
+        for start in range(0, len(changes), CHANGES_PER_TURN):
+            keys |= _keys_of(before, after, changes[start : start + CHANGES_PER_TURN])
+            await asyncio.sleep(0)
+        after.derived[_CHANGED_KEYS] = before.stamp, frozenset(keys)
+
+
+def _keys_of(before: Catalog, after: Catalog, changes: list[Change]) -> set[LookupKey]:
+    keys = set(write_set(before, after, changes))
+    for lookups, uses in _disturbed(changes, after):
         for use in uses:
             keys |= qualified(frozenset(lookups), use)
-    return frozenset(keys)
+    return keys
 
 
 def keys_against_writers(
@@ -128,8 +149,8 @@ def keys_against_writers(
 
 def locked_relations(keys: Keys) -> dict[int, bool]:
     """Map the ids of the objects that a metadata lock concerns to whether it also shuts out their queries."""
-    uses = sorted(key.partition(": ") for key in keys if isinstance(key, str))
-    object_ids = [int(rest) for _, _, rest in uses if rest.isascii() and rest.isdigit()]
+    rests = {key.partition(": ")[2] for key in keys if isinstance(key, str)}
+    object_ids = sorted(map(int, filter(str.isascii, filter(str.isdigit, rests))))
     return {object_id: f"{Use.RUNNING}: {object_id}" in keys for object_id in object_ids}
 
 

@@ -34,7 +34,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.statement_lookups import StatementLookups
 from txndb.sql.catalog.store import write_changes
 from txndb.sql.catalog.temporary import is_private
-from txndb.sql.catalog.uses import Keys, changed_keys, counter_keys, is_harmless
+from txndb.sql.catalog.uses import Keys, changed_keys, counter_keys, is_harmless, prepare_changed_keys
 from txndb.sql.executor.executable import Executable
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.blocks import migrations, reference_tables
@@ -658,6 +658,7 @@ class CatalogUse:
         await self._raise_reference_versions(self.txn, self.lease)
         if self.own_ddl:
             assert self.base is not None and self.catalog is not None
+            await prepare_changed_keys(self.base, self.catalog)
             changes = changed_keys(self.base, self.catalog)
             self.lease.changes = with_older_spellings(self._services.kv.version_in_use, changes)
             await self.schema_locks().revoke_leases(self.lease, self.lock_wait_us)
