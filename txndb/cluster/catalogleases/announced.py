@@ -56,12 +56,12 @@ class AnnouncedLock:
 
     def set_keys(self, granted: Keys, wanted: Keys) -> None:
         """Replace the keys. Only new ones are parsed, because a migration's lock grows with each table or partition."""
-        known = self.granted | self.wanted
-        keys = granted | wanted
-        if not known <= keys:
-            known = NO_KEYS
-            self.relation_ids.clear()
-        self.relation_ids.update(locked_relations(keys - known))
+        if granted is self.granted and not self.wanted:
+            self.relation_ids.update(locked_relations(wanted))
+        elif self.granted <= granted and self.wanted - granted <= wanted:
+            self.relation_ids.update(locked_relations((granted - self.granted | wanted) - self.wanted))
+        else:
+            self.relation_ids = set(locked_relations(granted | wanted))
         self.granted = granted
         self.wanted = wanted
 
@@ -108,7 +108,11 @@ class AnnouncedLocks:
     def _update(self, announcement: LockAnnouncement) -> None:
         lock = self.locks.setdefault(announcement.owner, AnnouncedLock(announcement))
         is_new = not lock.wanted
-        keys = frozenset(announcement.granted), frozenset(announcement.wanted)
+        is_granted_known = bool(lock.granted) and announcement.granted == lock.announcement.granted
+        keys = (
+            lock.granted if is_granted_known else frozenset(announcement.granted),
+            frozenset(announcement.wanted),
+        )
         lock.announcement = announcement
         if keys != (lock.granted, lock.wanted):
             lock.set_keys(*keys)
@@ -166,7 +170,7 @@ class AnnouncedLocks:
 
     def _on_keys_changed(self) -> None:
         self.change_count += 1
-        self.locked_ids = {relation_id for lock in self.locks.values() for relation_id in lock.relation_ids}
+        self.locked_ids = set[int]().union(*(lock.relation_ids for lock in self.locks.values()))
 
     def _wake(self) -> None:
         if self._changed is not None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 import msgspec
 
@@ -78,6 +79,17 @@ class LockUsers(msgspec.Struct, frozen=True, array_like=True, tag=6):
     request: int
     count: int
     are_waiting: bool
+
+
+SORTED_KEYS_MAX: Final = 50_000
+
+
+def keys_to_send(keys: frozenset[LookupKey]) -> list[LookupKey]:
+    """Return keys as a message lists them.
+
+    Only simulations need an order, to be reproducible. They never have so many keys that sorting would stall the node.
+    """
+    return sorted(keys, key=str) if len(keys) <= SORTED_KEYS_MAX else list(keys)
 
 
 Message = ChangeNotice | InUseReply | LeasesReturned | Revoke | LockAnnouncement | LockUsers

@@ -12,20 +12,21 @@ Each announcement carries the lock's whole state, so a lost one is made up for b
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
 from typing import Final
 
 from txndb.cluster.catalogleases.announced import LIFETIME_US, AnnouncedLocks
 from txndb.cluster.catalogleases.calls import HolderCalls
-from txndb.cluster.catalogleases.messages import LockAnnouncement, LockUsers, encode_message
+from txndb.cluster.catalogleases.messages import LockAnnouncement, LockUsers, encode_message, keys_to_send
 from txndb.cluster.role import NodeRole
 from txndb.errors import LockTimeoutError, reasons, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import NodeId
 from txndb.ranges.api import WaitPolicy
 from txndb.sql.catalog.activity import MetadataLock
+from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.uses import NO_KEYS, Keys, locked_relations
 from txndb.sql.session.shared.registry import Sessions
 from txndb.txn.coordinator import Transaction
@@ -56,6 +57,37 @@ class OwnLock:
     is_working: bool = True
     in_cycle: tuple[bytes, ...] = ()
     deadlocked: tuple[bytes, ...] = ()
+    granted_in_order: list[LookupKey] = field(default_factory=list)
+    """The granted keys as they are announced. A migration adds some for each table, so they are not sorted again."""
+    wanted_in_order: list[LookupKey] = field(default_factory=list)
+    _report: list[MetadataLock] | None = None
+
+    def report(self) -> list[MetadataLock]:
+        if self._report is None:
+            self._report = [
+                MetadataLock(self.owner, relation_id, blocks_queries, is_granted=keys is self.granted)
+                for keys in (self.granted, self.wanted)
+                for relation_id, blocks_queries in locked_relations(keys).items()
+            ]
+        return self._report
+
+    def want(self, keys: Keys) -> None:
+        self.wanted = keys - self.granted
+        self.wanted_in_order = keys_to_send(self.wanted)
+        self._report = None
+
+    def grant(self, keys: Keys) -> None:
+        if keys - self.granted != self.wanted:  # Some have lapsed during the request.
+            self.want(keys)
+        self.granted |= self.wanted
+        self.granted_in_order = self.granted_in_order + self.wanted_in_order
+        self._report = None
+
+    def keep(self, keys: Keys) -> None:
+        if keys is not self.granted:
+            self.granted &= keys
+            self.granted_in_order = list(filter(keys.__contains__, self.granted_in_order))
+            self._report = None
 
 
 class LockRequests:
@@ -77,15 +109,15 @@ class LockRequests:
         Raise 55P03 after `lock_timeout_us` or under NOWAIT, and 40P01 in a deadlock.
         """
         lock = self._locks.setdefault(txn, OwnLock(txn, txn.attempt_id))
-        lock.wanted = keys - lock.granted
+        lock.want(keys)
         lock.is_working = txn.waits.has_metadata_lock = txn.waits.requests_metadata_lock = True
         try:
             is_granted = await self._wait_for_users(lock, lock_timeout_us, needs_all=needs_all)
             if is_granted:
-                lock.granted |= keys
+                lock.grant(keys)
             return is_granted
         finally:
-            lock.wanted = NO_KEYS
+            lock.want(NO_KEYS)
             lock.in_cycle = lock.deadlocked = ()
             lock.is_withdrawn = txn.waits.requests_metadata_lock = False
             self._announce(lock)
@@ -179,7 +211,7 @@ class LockRequests:
     def reduce(self, txn: Transaction, keys: Keys) -> None:
         """Release all of a transaction's keys but these."""
         if (lock := self._locks.get(txn)) is not None:
-            lock.granted &= keys
+            lock.keep(keys)
             self._announce(lock)
 
     def let_lapse(self, txn: Transaction, keys: Keys) -> None:
@@ -201,12 +233,7 @@ class LockRequests:
 
     def report(self) -> list[MetadataLock]:
         """Describe the locks for `pg_locks`."""
-        return [
-            MetadataLock(lock.owner, relation_id, blocks_queries, is_granted=keys is lock.granted)
-            for lock in self._locks.values()
-            for keys in (lock.granted, lock.wanted)
-            for relation_id, blocks_queries in locked_relations(keys).items()
-        ]
+        return [row for lock in self._locks.values() for row in lock.report()]
 
     def _announce(self, lock: OwnLock) -> None:
         """Tell all live members the lock's state, without waiting for them."""
@@ -224,8 +251,8 @@ class LockRequests:
             number=next(self._numbers),
             owner=lock.owner,
             age=lock.txn.age,
-            granted=sorted(lock.granted, key=str),
-            wanted=sorted(lock.wanted, key=str),
+            granted=lock.granted_in_order,
+            wanted=lock.wanted_in_order,
             is_withdrawn=lock.is_withdrawn,
             is_working=lock.is_working,
             in_cycle=lock.in_cycle,

@@ -9,7 +9,7 @@ from typing import Final
 from txndb.cluster.catalogleases import compat
 from txndb.cluster.catalogleases.calls import ASK_AGAIN_US, HolderCalls, OlderUsers
 from txndb.cluster.catalogleases.holder import Holder
-from txndb.cluster.catalogleases.messages import ChangeNotice
+from txndb.cluster.catalogleases.messages import ChangeNotice, keys_to_send
 from txndb.cluster.catalogleases.requests import LockRequests
 from txndb.cluster.catalogleases.rows import (
     LeaseRow,
@@ -29,7 +29,7 @@ from txndb.resources.limits import DEADLOCK_TIMEOUT_US
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogLoader
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.store import log_changes, raise_version
-from txndb.sql.catalog.uses import NO_KEYS, Keys, changed_keys
+from txndb.sql.catalog.uses import NO_KEYS, Keys, changed_keys, prepare_changed_keys
 from txndb.txn.api import ReadView
 from txndb.txn.coordinator import Transaction
 from txndb.txn.gather import gather
@@ -136,6 +136,7 @@ class Revoker:
         if version == lease.version:
             return
         newest = await self._load(self._node.snapshot(), version, lease.catalog)
+        await prepare_changed_keys(lease.catalog, newest)
         if lease.uses(changed_keys(lease.catalog, newest)):
             raise ddl.attempt.fail(reasons.CHANGED_AFTER_READ)
 
@@ -238,7 +239,7 @@ class ObjectRevocation:
             age_ts=age_ts,
             age_id=age_id,
             incarnation=row.incarnation,
-            uses=sorted(self._changes, key=str),
+            uses=keys_to_send(self._changes),
             last=last,
             takes_metadata_lock=self.takes_metadata_lock,
         )

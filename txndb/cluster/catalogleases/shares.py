@@ -9,7 +9,7 @@ from txndb.clock import Clock
 from txndb.errors import InternalError, reasons
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp, make_timestamp
 from txndb.sql.catalog.leases import Age, CatalogLease
-from txndb.sql.catalog.readset import LookupKey
+from txndb.sql.catalog.readset import LookupKey, is_list
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.uses import Use, changed_keys, qualified
 
@@ -112,6 +112,13 @@ class UserLease(CatalogLease):
     def uses(self, touched: Collection[LookupKey]) -> bool:
         """Return whether the transaction has looked up any of these catalog keys, in this or an earlier version."""
         return not self._held_keys().isdisjoint(touched)
+
+    def uses_singly(self, touched: frozenset[LookupKey]) -> bool:
+        """Do the same without the keys that stand for lists of catalog objects.
+
+        A DDL that changes a list aborts the transactions that read it, instead of waiting for them (D9).
+        """
+        return not all(map(is_list, self._held_keys() & touched))
 
     def _held_keys(self) -> set[LookupKey]:
         noted = self.noted.union(*(noted for noted, _ in self.earlier))

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from collections.abc import Callable, Collection
+from functools import partial
+from itertools import repeat
+from typing import Final, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
 
 from txndb.cluster.catalogleases.rows import LeaseRow
@@ -11,6 +14,8 @@ from txndb.errors import InternalError
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.uses import changed_keys
+
+T = TypeVar("T")
 
 NUMBER_MAX: Final = 1 << 62
 """A lease number above all real ones."""
@@ -21,6 +26,15 @@ class ObjectEnd(NamedTuple):
 
     number: int
     at: Timestamp
+
+
+def _change_all(
+    values: dict[LookupKey, T], keys: Collection[LookupKey], default: T, change: Callable[[T], T]
+) -> None:
+    """Change the values of some keys. DDL may have 100,000 keys, but they have few different values."""
+    old = list(map(values.get, keys, repeat(default)))
+    new = {value: change(value) for value in set(old)}
+    values.update(zip(keys, map(new.__getitem__, old), strict=True))
 
 
 class LeaseTable:
@@ -91,8 +105,8 @@ class LeaseTable:
 
         Such transactions stay on the old lease, as do snapshot reads (S2).
         """
-        changed = changed_keys(before.catalog, after.catalog)
         for user in list(before.users):
+            changed = changed_keys(before.catalog, after.catalog)
             if not user.uses(changed):
                 user.move(after, changed)
 
@@ -105,9 +119,10 @@ class LeaseTable:
 
     def close_objects(self, number: int, objects: frozenset[LookupKey]) -> None:
         """Admit no new users of these objects under the leases up to `number`."""
-        for key in objects:
-            end = self._object_ends.get(key, ObjectEnd(number, TIMESTAMP_MAX))
-            self._object_ends[key] = ObjectEnd(max(end.number, number), end.at)
+        closed = ObjectEnd(number, TIMESTAMP_MAX)
+        _change_all(
+            self._object_ends, objects, closed, lambda end: ObjectEnd(max(end.number, number), end.at)
+        )
         self._cap_objects(number, objects, TIMESTAMP_MAX)
 
     def end_objects(self, number: int, objects: frozenset[LookupKey], used_ts: Timestamp) -> None:
@@ -115,15 +130,19 @@ class LeaseTable:
 
         Call this after `close_objects`, once the last transaction that used them has ended.
         """
-        for key in objects:
-            if (end := self._object_ends.get(key)) is not None:
-                self._object_ends[key] = ObjectEnd(end.number, min(end.at, used_ts))
+        ends = self._object_ends
+        ended = ObjectEnd(number, used_ts)
+        _change_all(
+            ends,
+            list(filter(ends.__contains__, objects)),
+            ended,
+            lambda end: ObjectEnd(end.number, min(end.at, used_ts)),
+        )
         self._cap_objects(number, objects, used_ts)
 
     def _cap_objects(self, number: int, objects: frozenset[LookupKey], at: Timestamp) -> None:
         for lease in self.leases(number):
-            for key in objects:
-                lease.ended[key] = min(lease.ended.get(key, TIMESTAMP_MAX), at)
+            _change_all(lease.ended, objects, TIMESTAMP_MAX, partial(min, at))
 
     # -- ending whole leases -------------------------------------------------------------------------------
 

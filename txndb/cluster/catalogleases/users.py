@@ -20,7 +20,7 @@ from txndb.errors import InternalError, reasons
 from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.leases import Age
-from txndb.sql.catalog.readset import LookupKey, is_list, lookup_keys, writers_of
+from txndb.sql.catalog.readset import LookupKey, lookup_keys, writers_of
 from txndb.txn.attempt import Attempt
 from txndb.txn.coordinator import Transaction
 from txndb.txn.locks import yielding
@@ -38,13 +38,6 @@ class Conflict(Enum):
     WAIT = auto()
     WOUND = auto()
     """The user yields or is aborted. If it has already sent its commit, it is waited for instead."""
-
-
-def _without_lists(objects: frozenset[LookupKey]) -> frozenset[LookupKey]:
-    """Filter out the keys that stand for lists of catalog objects. A DDL that changes a list aborts the transactions
-    that read it, instead of waiting for them (D9).
-    """
-    return frozenset(key for key in objects if not is_list(key))
 
 
 class Users:
@@ -68,7 +61,6 @@ class Users:
         The DDL waits for such a transaction, so one that has only read starts its delay for yielding (K10).
         See `ChangeNotice` for `takes_metadata_lock`.
         """
-        single_objects = _without_lists(objects)
         earliest = self._node.clock.earliest()
         if takes_metadata_lock and self._latest_use.inherited_ts >= earliest:
             return True
@@ -79,7 +71,7 @@ class Users:
             if user.age is not None
             and user.age < age
             and not (takes_metadata_lock and user.no_wound)
-            and user.uses(single_objects)
+            and user.uses_singly(objects)
             and user.not_after >= earliest
         }
         return bool(self._wound_users(dict.fromkeys(older_ages, Conflict.WAIT), age, local_ddl))
@@ -111,11 +103,10 @@ class Users:
 
         Return a timestamp at or above the objects' last use, which the DDL must commit above (D4).
         """
-        single_objects = _without_lists(objects)
 
         def find_conflicts() -> dict[Age, Conflict]:
             return {
-                user.age: Conflict.WOUND if user.age > age or not user.uses(single_objects) else Conflict.WAIT
+                user.age: Conflict.WOUND if user.age > age or not user.uses_singly(objects) else Conflict.WAIT
                 for user in self._unexpired_users(self._table.leases(number))
                 if user.age is not None and user.uses(objects)
             }
