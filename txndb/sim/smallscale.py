@@ -92,6 +92,8 @@ PIECES: Final = (
     Variant(tasks, "PAGE_BYTES", 100),
     Variant(tasks, "LOAD_BYTES", 2_000),
     Variant(walsender, "FLUSH_BYTES", 100),
+    Variant(walsender, "QUIET_S", 0.05),
+    Variant(walsender, "SLEEP_SHARE", 10),
     Variant(rounds, "ROUND_S", 0.03),
     Variant(spilled, "MERGED_RUNS", 2),
     Variant(write_buffer, "SHORT_PAGE_KEYS", 2),

@@ -7,12 +7,13 @@ the other ranges. A node that does not answer only makes that more expensive.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 import msgspec
 
 from txndb.cluster.feed.idle_ranges import IdleRanges
+from txndb.cluster.feed.quiet_streams import QuietStreams
 from txndb.cluster.feed.reading import WindowReader
 from txndb.cluster.role import NodeRole
 from txndb.primitives.ids import Timestamp, physical_us
@@ -44,19 +45,26 @@ class ClusterFeed:
     def __init__(self, node: NodeRole) -> None:
         self._node = node
         self._idle_ranges = IdleRanges(node)
+        self._quiet_streams = QuietStreams(node, self._join_round)
         self._next_round: asyncio.Task[Window] | None = None
         self._next_round_s = 0.0
         self._wanted_spans: set[Span] = set()
         self._wanted_since = Timestamp(0)
         node.member_calls.answer(_SUBJECT, RoundRequest, self._on_round)
 
-    async def next_window(self, index_spans: Sequence[Span], since: Timestamp) -> Window:
+    async def next_window(self, index_spans: Sequence[Span], since: Timestamp, sleep_s: float = 0) -> Window:
+        if sleep_s:
+            shared = await self._quiet_streams.sleep(index_spans, since, sleep_s)
+        else:
+            shared = await self._join_round(index_spans, since)
+        return Window(shared.end, shared.idle_spans)
+
+    async def _join_round(self, index_spans: Iterable[Span], since: Timestamp) -> Window:
         self._wanted_spans.update(index_spans)
         self._wanted_since = max(self._wanted_since, since)
         if self._next_round is None:
             self._next_round = self._node.spawn(self._run_round(), "resolved timestamp")
-        shared = await asyncio.shield(self._next_round)
-        return Window(shared.end, shared.idle_spans)
+        return await asyncio.shield(self._next_round)
 
     async def read(
         self,

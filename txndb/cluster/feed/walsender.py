@@ -43,6 +43,11 @@ from txndb.sql.types.encodings import UTF8, find_encoding
 from txndb.sql.types.lsn import format_lsn
 
 KEEPALIVE_S: Final = 1.0
+QUIET_S: Final = 2.0
+"""A stream that has been current for this long without a transaction sleeps until something changes."""
+SLEEP_SHARE: Final = 0.25
+SLEEP_S_MAX: Final = 5.0
+"""It still advances its position, after that share of the time for which it has been quiet, or after this long."""
 FLUSH_BYTES: Final = 64 * 1024
 CATCH_UP_US: Final = 10_000_000
 """A longer window is read as background work."""
@@ -120,7 +125,7 @@ class WalSender:
         self._last_commit_lsn = 0
         self._unflushed_bytes = 0
         self._timeout_s = session.context.timeouts.wal_sender_s
-        self._heard_s = asyncio.get_running_loop().time()
+        self._heard_s = self._quiet_since_s = asyncio.get_running_loop().time()
 
     async def run(self, slot: Slot) -> None:
         self._connection.join_copy_data(is_on=False)
@@ -152,18 +157,36 @@ class WalSender:
                 await self._send_window()
             except UnavailableError:  # The stream waits for a range for as long as its consumer does.
                 await asyncio.sleep(KEEPALIVE_S)
+                self._end_quiet()
             self._use.sent_lsn = self._stream.position
             self._send_keepalive()
 
     async def _send_window(self) -> None:
         stream = self._stream
         scheduler = self._services.scheduler
-        window = await self._services.feed.next_window(await stream.open(), stream.resolved_ts)
-        is_behind = window.end - stream.resolved_ts > make_timestamp(CATCH_UP_US)
+        since = stream.resolved_ts
+        window = await self._next_window()
+        end = window.end
+        is_behind = end - since > make_timestamp(CATCH_UP_US)
         self._use.state = "catchup" if is_behind else "streaming"
         self._use.awaited_ranges = window.awaited_ranges
         tenant = scheduler.background if is_behind else self._session.context.flow.tenant
         await scheduler.run_for(tenant, partial(self._advance, window), holds_locks=True)
+        if is_behind or not since < end == stream.resolved_ts:
+            self._end_quiet()
+
+    async def _next_window(self) -> Window:
+        spans = await self._stream.open()
+        quiet_s = asyncio.get_running_loop().time() - self._quiet_since_s
+        self._use.is_sleeping = quiet_s >= QUIET_S
+        sleep_s = min(SLEEP_SHARE * quiet_s, SLEEP_S_MAX) if self._use.is_sleeping else 0
+        try:
+            return await self._services.feed.next_window(spans, self._stream.resolved_ts, sleep_s)
+        finally:
+            self._use.is_sleeping = False
+
+    def _end_quiet(self) -> None:
+        self._quiet_since_s = asyncio.get_running_loop().time()
 
     async def _advance(self, window: Window) -> None:
         await bridged(self._stream.advance(window, self._claim.check, self._send_transaction))
@@ -183,6 +206,7 @@ class WalSender:
             self._unflushed_bytes += len(message)
             self._claim.sent_bytes += len(content)
         self._claim.sent_transactions += 1
+        self._end_quiet()
         use.sent_lsn = end_lsn(transaction.commit_us)
         return True
 

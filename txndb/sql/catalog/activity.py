@@ -77,6 +77,8 @@ class SlotUse(msgspec.Struct):
     """The position from which sent transactions are not confirmed yet, or 0 if all are."""
     reply_us: int = 0
     awaited_ranges: list[RangeId] = []
+    is_sleeping: bool = False
+    """Whether the stream leaves `sent_lsn` behind because nothing has changed since."""
 
 
 class SessionState(msgspec.Struct, kw_only=True):

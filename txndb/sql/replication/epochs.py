@@ -6,7 +6,7 @@ schema may have created, truncated or rewritten tables.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import AsyncIterator, Iterable
 from dataclasses import dataclass, field
 from functools import cached_property
 from heapq import nsmallest
@@ -81,11 +81,19 @@ async def epoch_at(kv: KV, plugin: Plugin, at: Timestamp, known: Catalog | None)
     return Epoch(at, catalog, {table.id: table for table in plugin.tables(catalog)})
 
 
+def _schema_changes(kv: KV, since: Timestamp, until: Timestamp) -> AsyncIterator[bytes]:
+    return kv.snapshot(until).history(VERSION_KEY, VERSION_KEY + b"\0", Period(since, whole=False))
+
+
+async def has_schema_changes(kv: KV, since: Timestamp, until: Timestamp) -> bool:
+    """Return whether an epoch begins above `since` and up to `until`."""
+    return any([_decode_versions(page) async for page in _schema_changes(kv, since, until)])
+
+
 async def epochs_in(kv: KV, plugin: Plugin, first: Epoch, since: Timestamp, window: Window) -> list[Epoch]:
     """Return `first`, which contains `since`, and the epochs that follow in a window. This may shorten the window."""
     starts: list[int] = []
-    history = kv.snapshot(window.end).history(VERSION_KEY, VERSION_KEY + b"\0", Period(since, whole=False))
-    async for page in history:
+    async for page in _schema_changes(kv, since, window.end):
         starts += [commit_ts for _, commit_ts, _ in _decode_versions(page)]
         if len(starts) > EPOCHS_MAX:
             window.end = end_of(physical_us(Timestamp(nsmallest(EPOCHS_MAX, starts)[-1])))

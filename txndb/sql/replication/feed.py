@@ -36,8 +36,11 @@ class Window:
 class ChangeFeed(Protocol):
     """A node's access to the row changes of the whole cluster."""
 
-    async def next_window(self, index_spans: Sequence[Span], since: Timestamp) -> Window:
-        """Wait briefly, and return a window that ends with a recent microsecond."""
+    async def next_window(self, index_spans: Sequence[Span], since: Timestamp, sleep_s: float = 0) -> Window:
+        """Wait briefly, and return a window that ends with a recent microsecond.
+
+        While neither the spans nor the catalog change, the wait may last `sleep_s`.
+        """
 
     async def read(
         self,

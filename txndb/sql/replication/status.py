@@ -66,9 +66,10 @@ class SlotStatus(NamedTuple):
     def lag_s(self) -> float:
         """The age of the oldest change that the consumer may lack. One with nothing to confirm does not lag."""
         reader = self.reader
-        return self._age_s(
-            self.slot.confirmed_lsn if reader is None else reader.unconfirmed_lsn or reader.sent_lsn
-        )
+        return self._age_s(self.slot.confirmed_lsn if reader is None else self.oldest_lacking_lsn(reader))
+
+    def oldest_lacking_lsn(self, reader: SlotUse) -> int:
+        return reader.unconfirmed_lsn or (self.now_lsn if reader.is_sleeping else reader.sent_lsn)
 
     @property
     def awaited_range(self) -> int:
@@ -178,7 +179,7 @@ def _sender_row(status: SlotStatus, catalog: Catalog, info: SessionInfo) -> dict
     ):
         if lsn:
             row[f"{stage}_lsn"] = to_datum(lsn)
-            oldest_lacking = max(lsn, reader.unconfirmed_lsn or reader.sent_lsn)
+            oldest_lacking = max(lsn, status.oldest_lacking_lsn(reader))
             row[f"{stage}_lag"] = Interval(0, 0, max(0, status.now_lsn - oldest_lacking) // LSNS_PER_US)
     return row | {
         "backend_start": session.opened_us - UNIX_EPOCH_US,

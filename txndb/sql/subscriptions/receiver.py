@@ -35,6 +35,8 @@ MESSAGE_OVERHEAD_BYTES: Final = 150
 RELATION_BYTES_MAX: Final = 16 * 1024 * 1024
 """The limit on the descriptions that one connection accumulates. A new connection starts without any."""
 FEEDBACK_S: Final = 1.0
+SILENT_US: Final = 900_000
+"""Feedback asks for a reply only if the publisher has sent nothing for this long."""
 
 SpooledChange = tuple[tuple[int, ...], bytes]
 """The numbers of a message's relations within its transaction, and the message."""
@@ -110,7 +112,8 @@ class Receiver:
 
     async def keep_confirming(self) -> None:
         while True:
-            self.confirm(wants_reply=not self.queue)
+            is_silent = self._wall_us() - self.received_us >= SILENT_US
+            self.confirm(wants_reply=is_silent and not self.queue)
             await asyncio.sleep(FEEDBACK_S)
 
     def confirm(self, *, wants_reply: bool = False) -> None:

@@ -77,6 +77,11 @@ class Report(msgspec.Struct):
     apply_error_count: int = 0
     sync_error_count: int = 0
 
+    def news(self) -> Report:
+        """Return the report without what changes merely because time passes. It keeps the lag."""
+        lag_us = self.reported_us - self.current_us
+        return msgspec.structs.replace(self, reported_us=0, current_us=lag_us, sent_us=0, received_us=0)
+
 
 class Member(msgspec.Struct, frozen=True):
     """A subscribed table. The row of a dropped table is ignored, and deleted at the next refresh."""

@@ -33,6 +33,7 @@ from txndb.sql.session.session import Session
 from txndb.sql.subscriptions.publisher import ColumnName, Publisher
 from txndb.sql.subscriptions.receiver import FEEDBACK_S, Receiver
 from txndb.sql.subscriptions.state import Checkpoint, Failure, Member, Progress, Report, Secrets
+from txndb.sql.subscriptions.status import REPORT_LIFETIME_US
 from txndb.sql.types.lsn import format_lsn
 from txndb.sql.workers.subscriptions.applier import Applier, is_transient
 from txndb.sql.workers.subscriptions.definition import connected, other_system, run_ddl_step, store
@@ -44,6 +45,8 @@ from txndb.txn.run import run
 RETRY_MIN_S: Final = 0.1
 RETRY_MAX_S: Final = 5.0
 REPORT_S: Final = 1.0
+UNCHANGED_REPORT_US: Final = REPORT_LIFETIME_US // 2
+"""A report in which only time has passed is stored after this long."""
 IDLE_CHECKPOINT_S: Final = 0.5
 """A position that only keepalives have advanced is stored at most this often."""
 _QUIET_US: Final = round(3e6 * FEEDBACK_S)
@@ -89,6 +92,7 @@ class Worker:
         self._checkpoint = Checkpoint(claim)
         self._state = self._checkpoint.state
         self._report = Report()
+        self._stored_report = Report()
         self._subscription: SubscriptionDesc | None = None
         self._receiver: Receiver | None = None
         self._applier = Applier(session, self._checkpoint)
@@ -336,12 +340,16 @@ class Worker:
         return f"{verb} table {attempt.relation}"
 
     async def _store_report(self) -> None:
+        report = replace(self._report)
         with best_effort():  # The next report follows soon.
             await self._claim.update(lambda txn, _: self._state.put(txn, self._report))
+            self._stored_report = report
 
     async def _keep_reporting(self) -> None:
         while True:
             self._claim.check()
             self._measure()
-            await self._store_report()
+            age_us = self._report.reported_us - self._stored_report.reported_us
+            if not 0 <= age_us < UNCHANGED_REPORT_US or self._report.news() != self._stored_report.news():
+                await self._store_report()
             await asyncio.sleep(REPORT_S)
