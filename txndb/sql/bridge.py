@@ -16,7 +16,7 @@ are reproducible.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Generator, Iterator
+from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator
 from functools import partial
 from types import coroutine
 from typing import Any, TypeVar, cast
@@ -92,6 +92,13 @@ def yield_point(steps: int = 1) -> None:
         if current.steps >= current.next_turn:
             current.next_turn = current.steps + STATEMENT_TURN_STEPS
             _switch_to_parent(None)  # This is what asyncio.sleep(0) yields.
+
+
+def with_yield_points(items: Iterable[T], steps: int) -> Iterator[T]:
+    """Iterate over items, the work on each of which counts as `steps`."""
+    for item in items:
+        yield_point(steps)
+        yield item
 
 
 def popped(stack: list[T]) -> Iterator[T]:

@@ -89,7 +89,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "N9": [Variant(reference_tables, "with_next_versions", lambda base, own, written_ids: [])],
     "D10": [Variant(CatalogUse, "may_read_catalog", lambda self: True)],
     "Y5": [Variant(Users, "without_wounds", lambda self: [])],
-    "Y6": [Variant(DdlAttempt, "_locks_for", lambda self, catalog, changed, sources: {})],
+    "Y6": [Variant(DdlAttempt, "_locks_for", lambda self, catalog, changed, read: {})],
     "Y7": [Variant(StatementLookups, "kept_keys", lambda self: set().union(*self.of_ddl))],
     "Y7-release": [Variant(CatalogLease, "end_statement", lambda self, has_cursors: None)],
 }

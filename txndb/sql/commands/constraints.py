@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -9,6 +10,7 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.executor.constraints.pending_checks import run_deferred_checks
@@ -53,33 +55,37 @@ async def set_constraints(
 
 def _find(catalog: Catalog, info: SessionInfo, name: ast.Name, *, deferred: bool) -> list[int]:
     """Return the ids of the deferrable constraints with this name, from the first schema that has any."""
-    everything = catalog.tracking(None).tables(info.database_id)  # later DDL need not abort the transaction
+    untracked = catalog.tracking(None)  # later DDL need not abort the transaction
     for schema_name in (name.schema,) if name.schema is not None else info.search_path:
         schema = catalog.schema(schema_name, info.database_id)
         if schema is None:
             if name.schema is not None:
                 raise sql_error(SqlState.INVALID_SCHEMA_NAME, f'schema "{name.schema}" does not exist')
             continue
-        tables = [table for table in everything if table.schema_id == schema.id]
+        tables = [
+            one for one in untracked.in_schema(info.database_id, schema.id) if isinstance(one, TableDesc)
+        ]
         found = [one for table in tables for one in _constraints(table) if one[0] == name.name]
         if deferred and any(not deferral for _, _, deferral in found):
             raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'constraint "{name.name}" is not deferrable')
         if found:
-            return _with_clones(everything, [one for _, one, deferral in found if deferral])
+            ids = [one for _, one, deferral in found if deferral]
+            owners = [table for table in tables if any(one[0] == name.name for one in _constraints(table))]
+            return _with_clones([one for table in owners for one in hierarchy_of(untracked, table)], ids)
     raise sql_error(SqlState.UNDEFINED_OBJECT, f'constraint "{name}" does not exist')
 
 
 def _with_clones(tables: list[TableDesc], ids: list[int]) -> list[int]:
     """Return the constraint ids `ids`, plus the ids of the copies of those constraints on partitions."""
     stable_ids = {index.id: index.stable_id for table in tables for index in table.indexes}
-    parts: list[Any] = [
-        one for t in tables for some in (t.indexes, t.foreign_keys, t.triggers) for one in some
-    ]
+    clone_ids = defaultdict(list)
+    for table in tables:
+        parts: tuple[Any, ...] = (*table.indexes, *table.foreign_keys, *table.triggers)
+        for part in parts:
+            clone_ids[part.parent_id].append(part.id)
     for known in ids:
-        ids += [
-            one.id for one in parts if one.parent_id == (stable_ids.get(known) or known) and one.id not in ids
-        ]
-    return ids
+        ids += clone_ids.pop(stable_ids.get(known) or known, ())
+    return list(dict.fromkeys(ids))
 
 
 def _constraints(table: TableDesc) -> Iterator[tuple[str, int, str]]:

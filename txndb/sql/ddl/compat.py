@@ -43,7 +43,7 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 from txndb.sql.catalog.readset import row_types_in
-from txndb.sql.catalog.snapshot import Catalog, Relation
+from txndb.sql.catalog.snapshot import CHANGES_PER_TURN, Catalog, Relation
 from txndb.sql.catalog.store import load_catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualSchemas, VirtualTable
 from txndb.sql.ddl.context import DdlContext
@@ -196,7 +196,7 @@ def _write_extension_lists(c: DdlContext, before: Catalog) -> None:
     """Store changed extensions in the old format, a list of names in the database's descriptor. Warn if an extension
     has properties that this format cannot store.
     """
-    for old, new in c.catalog.changes_since(before):
+    for old, new in c.changes_since(before):
         if isinstance(one := new or old, ExtensionDesc):
             c.apply([], [one.id])
             if isinstance(database := c.catalog.descriptors.get(one.database_id), DatabaseDesc):
@@ -224,7 +224,12 @@ async def resolve_catalog(virtual: VirtualSchemas, loaded: Catalog, known: Catal
     stale = {new.id: new for _, new in changes if new is not None}
     if needs_migration(loaded):
         stale |= {one.id: one for old, _ in changes if old for one in loaded.dependents(old.id)}
-    pending = [one for one in map(_unbound, (stale[key] for key in sorted(stale))) if _unresolved_count(one)]
+    pending: list[Descriptor] = []
+    for count, object_id in enumerate(sorted(stale), 1):
+        if _unresolved_count(unbound := _unbound(stale[object_id])):
+            pending.append(unbound)
+        if count % CHANGES_PER_TURN == 0:
+            await asyncio.sleep(0)
     if not pending:
         return loaded
     catalog = loaded.with_changes(pending, ())
@@ -335,7 +340,7 @@ def _write_back_references(c: DdlContext, before: Catalog) -> None:
     """
     catalog = c.catalog.tracking(None)
     ids = set()
-    for one in (one for change in c.catalog.changes_since(before) for one in change):
+    for one in (one for change in c.changes_since(before) for one in change):
         if isinstance(one, TableDesc | TypeDesc):
             ids |= {one.id, *referenced_ids(one), *row_types_in(one.columns)}
     for table in map(catalog.by_id, sorted(ids)):
@@ -394,7 +399,7 @@ def store_changes(c: DdlContext, before: Catalog) -> None:
     elif needs_migration(c.catalog) or needs_migration(before):
         migrate(c)
     else:
-        for old, new in c.catalog.changes_since(before):
+        for old, new in c.changes_since(before):
             if old and new and _names(old) != _names(new):
                 # A transaction that began earlier must not commit a text with the old name.
                 c.catalog.dependents(new.id)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -21,6 +21,7 @@ from txndb.releases.versions import Since
 from txndb.resources.pool import Pool
 from txndb.sql.binder.scalar.variables import Variables
 from txndb.sql.binder.scope import BindContext
+from txndb.sql.bridge import with_yield_points, yield_point
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import Owned, new_acl
 from txndb.sql.catalog.descriptors import (
@@ -35,8 +36,8 @@ from txndb.sql.catalog.id_allocator import IdAllocator
 from txndb.sql.catalog.inheritance import hierarchy_of, table_of
 from txndb.sql.catalog.key_versions import without_key_version
 from txndb.sql.catalog.oids import oid_of
-from txndb.sql.catalog.snapshot import Catalog, Relation
-from txndb.sql.catalog.store import garbage_key, write_changes
+from txndb.sql.catalog.snapshot import Catalog, Change, Relation
+from txndb.sql.catalog.store import garbage_key, in_batches, write_changes
 from txndb.sql.catalog.templates import TemplateSnapshot
 from txndb.sql.catalog.uses import is_harmless
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
@@ -51,6 +52,11 @@ from txndb.sql.types.index_methods import BTREE
 from txndb.txn.api import KV, ReadView, Txn
 
 T = TypeVar("T", bound=Owned)
+
+CHANGE_STEPS: Final = 50
+"""What changing one object counts as, for the statement's yield points (`bridge`)."""
+VISIT_STEPS: Final = 5
+"""The same for examining one."""
 
 
 class DdlNotice(msgspec.Struct, frozen=True):
@@ -67,6 +73,9 @@ class Concurrency(Protocol):
 
     committed: Catalog
     """The catalog as other transactions see it."""
+
+    def expect_tables(self, tables: Iterable[TableDesc]) -> None:
+        """Name tables that the statement treats alike, so that one request shuts out the writers of all, or of none."""
 
     async def before_locking_rows(
         self, catalog: Catalog, table_ids: Iterable[int], *, rewrites: bool = False
@@ -106,6 +115,8 @@ class DdlContext:
     unfilled: tuple[TemplateSnapshot, DatabaseDesc] | None = None
     """A template, and the new database into which it is still to be copied before the commit."""
     has_changed_large_objects: bool = False
+    locked_parent_ids: set[int] = field(default_factory=set)
+    """The referenced tables whose writers, and those of whose partitions, the statement has shut out."""
 
     def __post_init__(self) -> None:
         self.catalog: Catalog = self.x.catalog
@@ -142,7 +153,12 @@ class DdlContext:
 
     def current(self, table: TableDesc) -> TableDesc:
         """Return the table's current descriptor, which a change to other objects may have replaced."""
+        yield_point(VISIT_STEPS)
         return table_of(self.catalog, table.id)
+
+    def changes_since(self, before: Catalog) -> Iterator[Change]:
+        """Iterate over the changes that the statement has made by now, with yield points."""
+        return with_yield_points(self.catalog.changes_since(before), VISIT_STEPS)
 
     def refuse_system_relation(self, name: ast.Name) -> None:
         if self.virtual.find(name.schema or "pg_catalog", name.name, self.info.postgres) is not None:
@@ -265,8 +281,12 @@ class DdlContext:
         """
         if self.catalog.by_id(self.info.database_id) is None:
             raise sql_error(SqlState.INVALID_CATALOG_NAME, f'database "{self.info.database}" does not exist')
-        write_changes(self.txn, put, dropped)
-        self.catalog = self.catalog.with_changes(put, dropped)
+        catalog = self.catalog
+        for batch_put, batch_dropped in in_batches(put, dropped):
+            yield_point(CHANGE_STEPS * (len(batch_put) + len(batch_dropped)))
+            write_changes(self.txn, batch_put, batch_dropped)
+            catalog = catalog.with_changes(batch_put, batch_dropped)
+        self.catalog = catalog
         self.catalog.name_types(self.x.catalog)
         self.changed = True
 

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import chain
 from typing import Any
 
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.sql.bridge import with_yield_points
 from txndb.sql.catalog.acl.lists import noun
 from txndb.sql.catalog.dependencies import PARTS, Address, Edge, edges_of
 from txndb.sql.catalog.descriptors import (
@@ -28,15 +30,14 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
-from txndb.sql.catalog.inheritance import ancestors_of
+from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.catalog.signatures import qualified, signature_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import sequence_key
-from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.context import VISIT_STEPS, DdlContext
 from txndb.sql.ddl.index_data.backfill import without_primary_key
 from txndb.sql.ddl.index_data.index_columns import drop_unused_columns
-from txndb.sql.ddl.integrity.foreign_keys import referring
-from txndb.sql.ddl.partitioning.attach import without_child
+from txndb.sql.ddl.partitioning.attach import foreign_keys_to_ancestors, without_child
 from txndb.sql.functions.extensions import EXTENSIONS
 
 
@@ -87,17 +88,22 @@ def edges_to(c: DdlContext, address: Address) -> Iterator[Edge]:
         yield from (edge for edge in edges if edge.target.object_id == EXTENSIONS[found.name].id)
     if address.part not in ("", "column", "index") or isinstance(found, SchemaDesc):
         return
-    for edge in (edge for one in (found, *c.catalog.dependents(found.id)) for edge in edges_of(one)):
+    sources = with_yield_points((found, *c.catalog.dependents(found.id)), 2 * VISIT_STEPS)
+    for edge in chain.from_iterable(map(edges_of, sources)):
         target = edge.target
         if target.object_id == found.id and target.part == "key" and isinstance(found, TableDesc):
             index = found.primary if target.key is None else found.referenced_index(*target.key)
             target = Address(found.id, "index", index and index.id)
         if target == address or (not address.part and target.object_id == found.id):
             yield edge
-    # A key to a partitioned table needs all its partitions.
-    if isinstance(found, TableDesc) and not address.part:
-        for above in ancestors_of(c.catalog, found):
-            yield from (Edge(Address(t.id, "foreign key", key.id), address) for t, key in referring(c, above))
+
+
+def _edges_of_keys_above(c: DdlContext, address: Address, seen_ids: set[int]) -> Iterator[Edge]:
+    """Yield the edges to a partition from the foreign keys to its ancestors, which need all their partitions."""
+    found = c.catalog.descriptors[address.object_id]
+    if isinstance(found, TableDesc) and found.bound is not None and not address.part:
+        for table, key in foreign_keys_to_ancestors(c, table_of(c.catalog, found.parent_ids[0]), seen_ids):
+            yield Edge(Address(table.id, "foreign key", key.id), address)
 
 
 def causes_of(c: DdlContext, addresses: Sequence[Address]) -> dict[Address, Address | None]:
@@ -107,8 +113,13 @@ def causes_of(c: DdlContext, addresses: Sequence[Address]) -> dict[Address, Addr
     """
     causes: dict[Address, Address | None] = dict.fromkeys(addresses)
     queue = list(causes)
-    for address in queue:
-        for source, _, automatic in edges_to(c, address):
+    seen_ids: set[int] = set()
+    visited: set[Address] = set()
+    for address in with_yield_points(queue, 1):
+        if Address(address.object_id) in visited:  # The edges to an object include those to its parts.
+            continue
+        visited.add(address)
+        for source, _, automatic in chain(edges_to(c, address), _edges_of_keys_above(c, address, seen_ids)):
             source = Address(source.object_id) if source.part == "rule" else source
             if source not in causes:
                 queue.append(source)
@@ -126,7 +137,7 @@ async def drop_objects(c: DdlContext, addresses: Sequence[Address], *, cascade: 
     doomed = [address for address in causes if not (address.part and Address(address.object_id) in causes)]
     reported = [
         (describe(c, address), cause)
-        for address in doomed
+        for address in with_yield_points(doomed, 1)
         if (cause := causes[address])
         and not (address.part == "foreign key" and part_at(c.catalog, address).parent_id)
     ]

@@ -208,7 +208,7 @@ async def _update_dependents(c: DdlContext, before: Catalog, node: ast.Statement
     This also rejects a name that a relation and a type would share, and converts the changes to the storage format of
     the cluster version.
     """
-    for _, made in c.catalog.changes_since(before):
+    for _, made in c.changes_since(before):
         if isinstance(made, TableDesc | ViewDesc | TypeDesc):
             place = (made.database_id, made.name, made.schema_id)
             if (type_ := c.catalog.type(*place)) and c.catalog.relation(*place):

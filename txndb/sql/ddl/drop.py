@@ -245,9 +245,10 @@ def _with_referring(c: DdlContext, tables: list[TableDesc], *, cascade: bool) ->
     """
     found = {table.id: table for table in tables}
     queue = list(found.values())
+    seen_ids: set[int] = set()
     for table in queue:
         c.check_no_pending_checks(table, "TRUNCATE")
-        for child, _ in foreign_keys_to_ancestors(c, table):
+        for child, _ in foreign_keys_to_ancestors(c, table, seen_ids):
             if child.id in found:
                 continue
             if not cascade:

@@ -37,7 +37,7 @@ def follow_renames(c: DdlContext, before: Catalog) -> None:
     owners = c.catalog.tracking(None).dependents(STORED_WITHOUT_OID)
     if not owners or c.kv.version_in_use < Since.STABLE_OIDS:
         return
-    if not any(_is_renamed(was, now) for was, now in c.catalog.changes_since(before) if was and now):
+    if not any(_is_renamed(was, now) for was, now in c.changes_since(before) if was and now):
         return
     renames = _Renames(c, before)
     for owner in owners:

@@ -35,12 +35,12 @@ _NEWEST_TYPE_GATE: Final = max(OBJECT_GATES.values())
 def check_newer_properties(c: DdlContext, before: Catalog) -> None:
     """Raise 0A000 if an object that changed since `before` has a property for which the cluster version is too old."""
     if c.kv.version_in_use < _NEWEST_TYPE_GATE:
-        for _, changed in c.catalog.changes_since(before):
+        for _, changed in c.changes_since(before):
             for type_ in (type_by_oid(oid) for oid in _declared_types(changed) if oid in OBJECT_GATES):
                 c.needs(f"objects of type {element_of(type_) or type_}", version=OBJECT_GATES[type_.oid])
     if c.kv.version_in_use >= Since.POSTGRES_18_OBJECTS:
         return
-    for _, changed in c.catalog.changes_since(before):
+    for _, changed in c.changes_since(before):
         for what in () if changed is None else _newer_properties(changed):
             c.needs(what, version=Since.POSTGRES_18_OBJECTS)
         if (

@@ -75,7 +75,7 @@ def propagate_owners(c: DdlContext, before: Catalog) -> None:
 
     A table's sequences get the table's new owner, and the default privileges of a dropped schema are removed.
     """
-    for old, new in c.catalog.changes_since(before):
+    for old, new in c.changes_since(before):
         if isinstance(old, TableDesc) and isinstance(new, TableDesc) and old.owner_id != new.owner_id:
             owned = [s for s in c.catalog.dependents(new.id) if isinstance(s, SequenceDesc)]
             c.apply([with_owner(sequence, new.owner_id) for sequence in owned])

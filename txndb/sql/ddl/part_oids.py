@@ -18,7 +18,7 @@ from txndb.sql.ddl.context import DdlContext
 async def assign_part_oids(c: DdlContext, before: Catalog) -> None:
     """Store the oids of the parts of each object whose parts have changed. Remaining parts keep theirs."""
     can_store = c.kv.version_in_use >= Since.STABLE_OIDS
-    for was, now in c.catalog.changes_since(before):
+    for was, now in c.changes_since(before):
         if not isinstance(now, HasParts) or not (can_store or now.part_oids):
             continue
         kept = {part.key: part.id for part in now.part_oids}  # A restored object comes with new oids.

@@ -113,7 +113,7 @@ def must_allow_results(c: DdlContext, before: Catalog) -> None:
     """
     if c.info.acl_checker(before).superuser:
         return
-    for was, now in c.catalog.changes_since(before):
+    for was, now in c.changes_since(before):
         if now is None:
             continue
         used_ids = _types_of(now) - _types_of(was)

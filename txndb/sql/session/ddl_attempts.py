@@ -5,17 +5,21 @@ that it waits for would wait for it. So its look-ups are *tentative* at first. I
 and at its end: it locks the descriptors without waiting, and adds the look-ups to its transaction's read set. If either
 is not possible, it is undone, waits, and starts again in the newest catalog.
 
+A statement that reads many tables settles before each. It then considers only what it has changed and looked up since
+the last time, and at its end everything once more.
+
 Invariant: a statement reads rows and takes effect only with look-ups that are in the read set (rule D9).
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Container, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final, TypeVar
 
 from txndb.errors import FeatureNotSupportedError, SessionTimeoutError, SqlError, TxndbError
 from txndb.errors.sqlstate import SqlState
+from txndb.sql.bridge import with_yield_points
 from txndb.sql.catalog.dependencies import referenced_ids
 from txndb.sql.catalog.descriptors import (
     Descriptor,
@@ -32,7 +36,7 @@ from txndb.sql.catalog.readset import LookupKey, lookup_keys
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import descriptor_key, name_lock_key
 from txndb.sql.catalog.temporary import temporary_schema_of
-from txndb.sql.catalog.uses import NO_KEYS, Keys, changed_keys
+from txndb.sql.catalog.uses import NO_KEYS, Keys, changed_keys, locked_relations
 from txndb.sql.session.blocks.block import Block, SavepointMark
 from txndb.sql.session.blocks.schema_locks import StartAgainError
 from txndb.sql.session.transactions import Transactions
@@ -63,6 +67,13 @@ class DdlAttempt:
         self.first = use.catalog
         """The same with the changes of the transaction's earlier statements."""
         self._lookups: set[LookupKey] = set()
+        """The look-ups since the statement last settled."""
+        self._settled_lookups: set[LookupKey] = set()
+        self._settled = self.first
+        """The catalog with the changes for which it last settled."""
+        self._changes_shared_objects = False
+        self._expected_ids: set[int] = set()
+        self._has_shut_out_expected = False
         self._noted = use.lease.noted
         """Where SQL functions, such as a cast to regclass, record their look-ups."""
         self._noted_before = frozenset(self._noted)
@@ -74,18 +85,35 @@ class DdlAttempt:
         """Return a view of `catalog` that records the statement's look-ups."""
         return catalog.tracking(self._lookups if self.is_tentative else self._lease.noted)
 
+    def expect_tables(self, tables: Iterable[TableDesc]) -> None:
+        """Implement `ddl.context.Concurrency`."""
+        if table_ids := {table.id for table in tables} - self._expected_ids:
+            self._expected_ids |= table_ids
+            self._has_shut_out_expected = False
+
     async def before_locking_rows(
         self, catalog: Catalog, table_ids: Iterable[int], *, rewrites: bool = False
     ) -> None:
         """Implement `ddl.context.Concurrency`."""
         table_ids = list(table_ids)
-        await self.settle(catalog, table_ids[:1])
+        if self._copies_rows:  # Which relations are mere sources depends on all changes.
+            await self.settle(catalog, table_ids[:1])
+        elif self.is_tentative:
+            await self._settle(catalog, self._settled, self._new_lookups(), table_ids[:1])
         await self.shut_out_writers(catalog, table_ids, rewrites=rewrites)
 
     async def shut_out_writers(self, catalog: Catalog, table_ids: list[int], *, rewrites: bool) -> None:
-        """Take the metadata lock on some tables. With `rewrites`, it leaves only plain queries."""
+        """Take the metadata lock on some tables. With `rewrites`, it leaves only plain queries.
+
+        What one of the expected tables needs is requested for all. If their writers are shut out and one still needs
+        more, the statement's change of it disturbs as much as a rewrite.
+        """
         locks = self._use.schema_locks()
         keys = locks.missing_keys(self.committed, catalog, table_ids, rewrites=rewrites)
+        if self._expected_ids and not self._expected_ids.isdisjoint(locked_relations(keys)):
+            rewrites = rewrites or self._has_shut_out_expected
+            keys |= locks.missing_keys(self.committed, catalog, self._expected_ids, rewrites=rewrites)
+            self._has_shut_out_expected = True
         self._is_shutting_out = True
         await locks.shut_out(keys, self._use.lock_wait_us, is_ddl=self._is_ddl)
         self._is_shutting_out = False
@@ -95,28 +123,46 @@ class DdlAttempt:
 
         `catalog` has the statement's changes so far, and `changing_ids` are objects that it is about to change.
         """
-        if not self.is_tentative:
-            return
+        if self.is_tentative:
+            self._changes_shared_objects = False
+            self._only_read = NO_KEYS
+            await self._settle(catalog, self.first, self._all_lookups(), changing_ids)
+
+    async def _settle(
+        self, catalog: Catalog, since: Catalog, lookups: Keys, changing_ids: Iterable[int]
+    ) -> None:
+        """Settle for some look-ups, and for the changes between two catalogs."""
+        self._settled = catalog
+        self._settled_lookups |= self._lookups
+        self._lookups.clear()
         changed = [
             descriptor
-            for change in catalog.changes_since(self.first)
+            for change in catalog.changes_since(since)
             for descriptor in change
             if descriptor is not None
         ]
-        shared = [descriptor for descriptor in changed if not self._is_temporary(catalog, descriptor)]
+        shared = [
+            descriptor
+            for descriptor in with_yield_points(changed, 1)
+            if not self._is_temporary(catalog, descriptor)
+        ]
         for descriptor in filter(None, map(self.committed.descriptors.get, changing_ids)):
             if not self._is_temporary(catalog, descriptor):
                 shared.append(descriptor)
-        sources = self._sources_of(changed) if self._copies_rows or not shared else {}
-        await self.queue(
-            self._locks_for(catalog, shared, sources) if shared else self._locks_for_temporary(changed)
-        )
-        lookups = self._all_lookups()
-        self._only_read = lookups.intersection(
-            key for source in sources.values() for key in lookup_keys(source)
-        )
-        only_read = self._only_read if self._is_ddl else lookups
-        if not (self._is_current() and self._use.may_keep(lookups - only_read, only_read)):
+        self._changes_shared_objects |= bool(shared)
+        read = self._found_by(lookups)
+        has_sources = self._copies_rows or not self._changes_shared_objects
+        sources = self._sources_of(changed, read) if has_sources else {}
+        if self._changes_shared_objects:
+            await self.queue(
+                self._locks_for(catalog, shared, [other for other in read if other.id not in sources])
+            )
+        else:
+            await self.queue(self._locks_for_temporary(changed))
+        only_read = lookups.intersection(key for source in sources.values() for key in lookup_keys(source))
+        self._only_read |= only_read
+        only_read = only_read if self._is_ddl else lookups
+        if not (self._are_current(lookups) and self._use.may_keep(lookups - only_read, only_read)):
             raise StartAgainError
 
     async def queue(self, needed: dict[bytes, Lock]) -> None:
@@ -132,7 +178,7 @@ class DdlAttempt:
         return bool(temporary_schema_of(catalog, descriptor) or temporary_schema_of(self.first, descriptor))
 
     def _locks_for(
-        self, catalog: Catalog, changed: list[Descriptor], sources: Container[int]
+        self, catalog: Catalog, changed: list[Descriptor], read: list[Descriptor]
     ) -> dict[bytes, Lock]:
         """Return exclusive locks for changed objects and new names, and shared ones for the objects that were read.
 
@@ -141,9 +187,7 @@ class DdlAttempt:
         """
         locks: dict[bytes, Lock] = {}
         if self._lease.no_wound:
-            for descriptor in self._found():
-                if descriptor.id in sources:
-                    continue
+            for descriptor in with_yield_points(read, 1):
                 if isinstance(descriptor, _QUEUED_KINDS) and not temporary_schema_of(
                     self.committed, descriptor
                 ):
@@ -151,11 +195,11 @@ class DdlAttempt:
                 elif isinstance(descriptor, SchemaDesc | RoleDesc):
                     is_dropped = descriptor.id not in catalog.descriptors
                     locks[name_lock_key(descriptor.id)] = Lock.EXCLUSIVE if is_dropped else Lock.SHARED
-            for descriptor in changed:
+            for descriptor in with_yield_points(changed, 2):
                 new_names = [
                     key
                     for key in lookup_keys(descriptor)
-                    if key in self._lookups and not isinstance(key, int)
+                    if key in self._settled_lookups and not isinstance(key, int)
                 ]
                 locks |= {
                     name_lock_key(key): Lock.EXCLUSIVE for key in new_names if not self.committed.entry(key)
@@ -172,12 +216,12 @@ class DdlAttempt:
             if isinstance(needed, _QUEUED_KINDS) and not temporary_schema_of(self.committed, needed)
         }
 
-    def _found(self) -> list[Descriptor]:
-        """Return the committed objects that the statement has found by their ids or names."""
-        entries = map(self.committed.entry, self._all_lookups())
+    def _found_by(self, lookups: Keys) -> list[Descriptor]:
+        """Return the committed objects that these look-ups find by their ids or names."""
+        entries = map(self.committed.entry, lookups)
         return [descriptor for entry in entries if isinstance(entry, tuple) for descriptor in entry]
 
-    def _sources_of(self, changed: list[Descriptor]) -> dict[int, Descriptor]:
+    def _sources_of(self, changed: list[Descriptor], read: list[Descriptor]) -> dict[int, Descriptor]:
         """Return by id the relations from which objects were filled, but on which they do not newly depend.
 
         Their look-ups count like those of a query, so that temporary tables and long copies cause no further waits.
@@ -188,20 +232,24 @@ class DdlAttempt:
                 needed_ids |= referenced_ids(descriptor)
         return {
             descriptor.id: descriptor
-            for descriptor in (self._found() if changed else ())
+            for descriptor in (read if changed else ())
             if isinstance(descriptor, TableDesc | ViewDesc)
             and descriptor.id not in needed_ids
             and not temporary_schema_of(self.committed, descriptor)
         }
 
-    def _all_lookups(self) -> Keys:
-        return frozenset(self._lookups | ((self._noted | self._lease.noted) - self._noted_before))
+    def _new_lookups(self) -> Keys:
+        noted = (self._noted | self._lease.noted) - self._noted_before
+        return frozenset((self._lookups - self._settled_lookups) | noted)
 
-    def _is_current(self) -> bool:
-        """Return whether all that the statement has looked up is still as it was."""
-        lookups = self._all_lookups()
+    def _all_lookups(self) -> Keys:
+        return self._new_lookups() | self._settled_lookups
+
+    def _are_current(self, lookups: Keys) -> bool:
+        """Return whether what these look-ups have found is still as it was."""
         if self._lease.lookups is not None:
-            lookups = (lookups - self._only_read) | self._lease.lookups.running_keys(self._only_read)
+            only_read = lookups & self._only_read
+            lookups = (lookups - only_read) | self._lease.lookups.running_keys(only_read)
         newest = self._lease.catalog
         is_changed = newest is not self.committed and not lookups.isdisjoint(
             changed_keys(self.committed, newest)
@@ -217,7 +265,9 @@ class DdlAttempt:
         """Return whether an error is for the client, because it cannot stem from an outdated catalog."""
         if not isinstance(error, TxndbError):
             return False
-        return isinstance(error, SessionTimeoutError) or error.code in _ERRORS_OF_WAITS or self._is_current()
+        if isinstance(error, SessionTimeoutError) or error.code in _ERRORS_OF_WAITS:
+            return True
+        return self._are_current(self._all_lookups())
 
     def forget_lookups(self) -> None:
         self._noted &= self._noted_before

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
+from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.acl.checker import as_in, denied
 from txndb.sql.catalog.acl.lists import (
     ALL,
@@ -41,7 +42,7 @@ from txndb.sql.catalog.descriptors import (
     undefined_column,
 )
 from txndb.sql.catalog.large_objects import LargeObjectStore
-from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.context import VISIT_STEPS, DdlContext
 from txndb.sql.ddl.functions.routines import find_routine
 from txndb.sql.ddl.objects.large_objects import lock_large_object
 from txndb.sql.ddl.owners import store_acls
@@ -192,6 +193,7 @@ class _AclChange:
         return self.of_list(acl, allowed, grantor_id, found.owner_id, above)
 
     def of_object(self, found: T) -> T:
+        yield_point(2 * VISIT_STEPS)
         kind = kind_of(found)
         privileges = self._node.privileges
         asked = ordered(

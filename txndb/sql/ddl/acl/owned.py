@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
+from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.acl.checker import as_in
 from txndb.sql.catalog.acl.lists import Owned, revoked, with_lists, with_owner
 from txndb.sql.catalog.dependencies import Address
@@ -27,7 +28,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.large_objects import LargeObjectStore
 from txndb.sql.ddl.acl.grants import grant_options, with_default
 from txndb.sql.ddl.acl.memberships import revoke_granted_by
-from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.context import VISIT_STEPS, DdlContext
 from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.objects.large_objects import hand_over_large_object
 from txndb.sql.ddl.objects.subscriptions import refuse_dropping_subscriptions
@@ -113,6 +114,7 @@ def _without_roles(c: DdlContext, owner_id: int, ids: set[int], acl: Acl) -> Acl
 
 def _strip_roles(c: DdlContext, found: Owned, ids: set[int]) -> Owned:
     """Return the object with the roles `ids` removed from its ACLs and policies, for DROP OWNED."""
+    yield_point(2 * VISIT_STEPS)
     left = with_lists(found, partial(_without_roles, c, found.owner_id, ids))
     # A role must not escape a restrictive policy on a table that it does not own.
     if isinstance(left, TableDesc):

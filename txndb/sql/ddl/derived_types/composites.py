@@ -118,7 +118,7 @@ def sync_composite_fields(c: DdlContext, before: Catalog) -> None:
 
     Each such column keeps a copy of its type's attributes in `ColumnDesc.fields`.
     """
-    for old, new in c.catalog.changes_since(before):
+    for old, new in c.changes_since(before):
         if isinstance(new, TableDesc | TypeDesc):
             columns = [
                 replace(column, fields=stored_fields(c.catalog, column.type_oid, (new.id,)))

@@ -18,7 +18,7 @@ from txndb.sql.types.text.strings import quote_ident
 async def create_extension_with_domains(c: DdlContext, node: ast.CreateExtension) -> str:
     before = c.catalog
     tag = await create_extension(c, node)
-    for _, made in c.catalog.changes_since(before):
+    for _, made in c.changes_since(before):
         assert isinstance(made, ExtensionDesc)
         for statement in EXTENSIONS[made.name].domains:
             domain = parse_one(statement.format(quote_ident(c.catalog.descriptors[made.schema_id].name)))

@@ -111,9 +111,10 @@ async def test_rows(
         elif orphans := await _orphans(c, reference, reference.rows_to_check([], rows), view):
             raise reference.missing(orphans[0], c.env)
 
-    if view is None:
+    if view is None and parent.id not in c.locked_parent_ids:
         parents = hierarchy_of(c.catalog, parent) if parent.strategy else [parent]
         await c.concurrency.before_locking_rows(c.catalog, [one.id for one in (table, *parents)])
+        c.locked_parent_ids.add(parent.id)
     codec = TableCodec(table)
     if desc.has_period:
         await each_row(c, codec, report_first_violation, view)

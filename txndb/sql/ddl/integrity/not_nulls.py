@@ -152,7 +152,7 @@ def check_fit_for_primary_key(table: TableDesc, column_names: tuple[str, ...]) -
 
 def check_not_nulls(c: DdlContext, before: Catalog) -> None:
     """Check the NOT NULL constraints of the tables that have changed since `before`."""
-    for old, table in c.catalog.changes_since(before):
+    for old, table in c.changes_since(before):
         if not isinstance(table, TableDesc):
             continue
         constraints = [one.not_null_constraint for one in table.columns if one.not_null_constraint]

@@ -184,7 +184,7 @@ def column_for(c: DdlContext, position: int, name: str, type_: SqlType) -> Colum
 
 def record_collation_versions(c: DdlContext, before: Catalog) -> None:
     """Store the current collation versions in each index that this statement built, since its keys depend on them."""
-    for old, table in c.catalog.changes_since(before):
+    for old, table in c.changes_since(before):
         if isinstance(table, TableDesc) and any(column.collation for column in table.columns):
             known = {index.id for index in old.all_indexes} if isinstance(old, TableDesc) else ()
             for index in table.all_indexes:

@@ -12,7 +12,6 @@ from txndb.sql.binder.query.inheritance import partition_condition
 from txndb.sql.catalog.descriptors import ColumnDesc, ForeignKeyDesc, TableDesc, table_fields
 from txndb.sql.catalog.inheritance import (
     ancestors_of,
-    children_of,
     hierarchy_of,
     inheritable_checks,
     parents_with_check,
@@ -21,7 +20,7 @@ from txndb.sql.catalog.inheritance import (
     table_of,
 )
 from txndb.sql.catalog.not_nulls import parents_with_not_null, passes_on_not_null, with_stored_not_nulls
-from txndb.sql.catalog.partition_bounds import PartitionBounds
+from txndb.sql.catalog.partition_bounds import bounds_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.expressions.definitions import row_binder
@@ -99,19 +98,25 @@ async def _link(c: DdlContext, parent: TableDesc, child: TableDesc, values: ForV
     if values is None:
         c.apply([child, replace(parent, child_ids=tuple(sorted((*parent.child_ids, child.id))))])
         return
+    bound = await bound_of(c, parent, child.name, values)
     child = replace(
         child,
-        bound=await bound_of(c, parent, child.name, values),
+        bound=bound,
         columns=tuple(replace(column, local=column.hidden) for column in child.columns),
         checks=tuple(
             replace(check, local=check.name not in inheritable_checks(parent)) for check in child.checks
         ),
     )
-    partition_bounds = PartitionBounds(parent, [*children_of(c.catalog, parent), child])
+    partition_bounds = bounds_of(c.catalog, parent).updated({child.id: bound})
     c.apply([child, replace(parent, child_ids=partition_bounds.in_order())])
-    for tested in dict.fromkeys(filter(None, (child.id, partition_bounds.default))):
-        for partition in storage_tables_of(c.catalog, table_of(c.catalog, tested)):
-            await test_bounds(c, partition)
+    tested = [
+        partition
+        for top_id in dict.fromkeys(filter(None, (child.id, partition_bounds.default)))
+        for partition in storage_tables_of(c.catalog, table_of(c.catalog, top_id))
+    ]
+    c.concurrency.expect_tables(tested)
+    for partition in tested:
+        await test_bounds(c, partition)
 
 
 async def test_bounds(c: DdlContext, table: TableDesc) -> None:
@@ -169,12 +174,20 @@ def _column_without_parent(catalog: Catalog, child: TableDesc, column: ColumnDes
 
 
 def without_child(parent: TableDesc, child_id: int) -> TableDesc:
-    return replace(parent, child_ids=tuple(one for one in parent.child_ids if one != child_id))
+    return replace(parent, child_ids=tuple(filter(child_id.__ne__, parent.child_ids)))
 
 
-def foreign_keys_to_ancestors(c: DdlContext, table: TableDesc) -> list[tuple[TableDesc, ForeignKeyDesc]]:
-    """Return the foreign keys that reference a table or any partitioned table above it."""
-    return [found for one in (table, *ancestors_of(c.catalog, table)) for found in referring(c, one)]
+def foreign_keys_to_ancestors(
+    c: DdlContext, table: TableDesc, seen_ids: set[int] | None = None
+) -> list[tuple[TableDesc, ForeignKeyDesc]]:
+    """Return the foreign keys that reference a table or any partitioned table above it.
+
+    Calls that share `seen_ids` return each key only once, so that a walk over all partitions stays linear.
+    """
+    seen_ids = set() if seen_ids is None else seen_ids
+    unseen = [one for one in (table, *ancestors_of(c.catalog, table)) if one.id not in seen_ids]
+    seen_ids.update(one.id for one in unseen)
+    return [found for one in unseen for found in referring(c, one)]
 
 
 async def attach(c: DdlContext, table: TableDesc, action: ast.Attach) -> TableDesc:
@@ -204,7 +217,9 @@ async def detach(c: DdlContext, table: TableDesc, action: ast.Detach) -> TableDe
         c.check_no_pending_checks(table_of(c.catalog, key.table_id), "ALTER TABLE")
     _unlink(c, table, _table(c, action.name))
     table = c.current(table)
-    for other, key in foreign_keys_to_ancestors(c, table):
+    keys = foreign_keys_to_ancestors(c, table)
+    c.concurrency.expect_tables(other for other, key in keys if key.enforced)
+    for other, key in keys:
         await test_rows(c, other, key)
     return table
 

@@ -188,7 +188,7 @@ async def _datum(c: DdlContext, parent: TableDesc, part: KeyPart, expr: ast.Expr
 
 def check_partition_key_types(c: DdlContext, before: Catalog) -> None:
     """Refuse a new partition key over a type such as `regclass`, because a restore changes those values."""
-    for old, table in c.catalog.changes_since(before):
+    for old, table in c.changes_since(before):
         for part in table.partition_key if old is None and isinstance(table, TableDesc) else ():
             assert isinstance(table, TableDesc)
             columns = map(table.column_at, part.expression.own_columns)

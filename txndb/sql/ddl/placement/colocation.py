@@ -89,7 +89,7 @@ def interleaved(c: DdlContext, table: TableDesc, node: ast.CreateTable) -> tuple
 
 def check_colocated_tables(c: DdlContext, before: Catalog) -> None:
     """After any DDL, refuse a primary key that cannot choose a bucket, and say what stays outside a group."""
-    for was, now in c.catalog.changes_since(before):
+    for was, now in c.changes_since(before):
         earlier = was if isinstance(was, TableDesc) else None
         if isinstance(now, TableDesc) and now.group is not None:
             check_group_key(now)

@@ -21,7 +21,7 @@ def as_reference_table(c: DdlContext, table: TableDesc) -> TableDesc:
 
 def check_reference_tables(c: DdlContext, before: Catalog) -> None:
     """After any DDL, raise 0A000 if it has made a reference table of a kind that cannot be one."""
-    for _, table in c.catalog.changes_since(before):
+    for _, table in c.changes_since(before):
         if isinstance(table, TableDesc) and table.is_reference and (reason := _obstacle(c.catalog, table)):
             raise FeatureNotSupportedError(f'"{table.name}" cannot be a reference table', detail=reason)
 

@@ -46,7 +46,7 @@ async def create_table_with_exclusions(c: DdlContext, node: ast.CreateTable) -> 
     others = tuple(one for one in node.constraints if not any(one is other for other in later))
     tag = await create_table(c, replace(node, constraints=others))
     for one in sorted(later, key=lambda constraint: isinstance(constraint, ast.ForeignKey)):
-        for old, made in c.catalog.changes_since(before):
+        for old, made in c.changes_since(before):
             if isinstance(made, TableDesc) and old is None:
                 c.apply([await _add_later(c, made, one)])
     return tag

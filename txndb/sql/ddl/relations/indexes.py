@@ -11,7 +11,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
 from txndb.sql.binder.scalar.collations import find_collation
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, column_type
-from txndb.sql.catalog.inheritance import children_of
+from txndb.sql.catalog.inheritance import children_of, storage_tables_of
 from txndb.sql.catalog.key_versions import has_outdated_keys, without_key_version
 from txndb.sql.catalog.range_types import range_types
 from txndb.sql.catalog.snapshot import Catalog
@@ -190,7 +190,7 @@ def _class_of(name: str, type_: SqlType, method: IndexMethod) -> OperatorClass |
 
 def check_key_types(c: DdlContext, before: Catalog) -> None:
     """Refuse keys and indexes, in the tables that changed since `before`, whose entries could not be kept in order."""
-    for _, table in c.catalog.changes_since(before):
+    for _, table in c.changes_since(before):
         for index in table.named_indexes if isinstance(table, TableDesc) else ():
             assert isinstance(table, TableDesc)
             for column in map(table.column_at, index.columns):
@@ -306,6 +306,8 @@ async def reindex(c: DdlContext, node: ast.Reindex) -> str:
             raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{node.name.name}" is not an index')
         table = found[0]
         chosen = tuple(index for index in found[0].indexes if index.id == found[1].id)
+    if table.strategy:
+        c.concurrency.expect_tables(storage_tables_of(c.catalog, table))
     await _reindex(c, table, chosen, node)
     return "REINDEX"
 

@@ -39,8 +39,9 @@ async def apply_truncate(
     await _fire(session, block, tables.values(), Triggers.begin)
     await run_deferred_as_owners(session, block, tables)  # The publisher had not deferred these (rule X24).
     c = await ddl_context(session, block, "TRUNCATE")
+    seen_ids: set[int] = set()
     for table in tables.values():
-        for child, _ in foreign_keys_to_ancestors(c, table):
+        for child, _ in foreign_keys_to_ancestors(c, table, seen_ids):
             if child.id not in named_ids and not child.strategy:
                 raise FeatureNotSupportedError(
                     "cannot truncate a table referenced in a foreign key constraint",

@@ -63,8 +63,14 @@ class AlterRecursion:
         await self._perform(self._c, self._c.current(table), action)
 
     async def _apply_to_hierarchy(self, table: TableDesc, action: ast.AlterAction) -> None:
-        for one in [table] if self._only else reversed(hierarchy_of(self._c.catalog, table)):
+        for one in [table] if self._only else reversed(self._expect_hierarchy(table)):
             await self._do(one, action)
+
+    def _expect_hierarchy(self, table: TableDesc) -> list[TableDesc]:
+        """Return a table and its descendants, to all of which the statement is about to do the same."""
+        tables = hierarchy_of(self._c.catalog, table)
+        self._c.concurrency.expect_tables(tables)
+        return tables
 
     def _refuse_only(self, table: TableDesc) -> None:
         if self._only and table.child_ids:
@@ -168,7 +174,7 @@ class AlterRecursion:
         implied = ast.SetNotNull(
             column_name, not_null=True, origin="IMPLIED", name=constraint.name, valid=valid
         )
-        for one in () if constraint.no_inherit else hierarchy_of(self._c.catalog, table)[1:]:
+        for one in () if constraint.no_inherit else self._expect_hierarchy(table)[1:]:
             await self._do(one, implied)
 
     async def _drop_not_null(self, table: TableDesc, action: ast.SetNotNull) -> None:
@@ -224,6 +230,7 @@ class AlterRecursion:
     async def _add_column(self, table: TableDesc, action: ast.AddColumn) -> None:
         if table.bound is not None:
             raise sql_error(SqlState.WRONG_OBJECT_TYPE, "cannot add column to a partition")
+        self._expect_hierarchy(table)
         await self._do(table, action)
         if action.column.name in visible_columns(table) or not table.child_ids:
             return
@@ -263,6 +270,8 @@ class AlterRecursion:
     async def _add_constraint(self, table: TableDesc, action: ast.AddConstraint) -> None:
         node = action.constraint
         known = inheritable_checks(table).get(node.name or "")
+        if isinstance(node, ast.Check) and not node.no_inherit:
+            self._expect_hierarchy(table)
         if isinstance(node, ast.Check) and known is not None and not known.local and table.bound is None:
             given = CheckDesc(
                 known.name,

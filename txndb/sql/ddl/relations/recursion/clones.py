@@ -2,12 +2,15 @@
 
 The statements that create, alter and drop those objects therefore need not know about partitions. A clone stores the id
 of its original in `parent_id`, and can only be changed by changing the original.
+
+So a partition that is unchanged still matches a parent that has only gained or lost other partitions, and is skipped.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import cast
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple, cast
 
 from msgspec.structs import replace
 
@@ -15,7 +18,8 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.catalog.descriptors import Descriptor, ForeignKeyDesc, IndexDesc, TableDesc, TriggerDesc
-from txndb.sql.catalog.inheritance import children_of, hierarchy_of, positions_in, table_of, visible_columns
+from txndb.sql.catalog.inheritance import hierarchy_of, positions_in, table_of, visible_columns
+from txndb.sql.catalog.readset import referrers_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.expressions.definitions import define_when
@@ -25,6 +29,15 @@ from txndb.sql.ddl.lookup import column_of
 from txndb.sql.ddl.relations.create import constraint_name
 from txndb.sql.ddl.relations.recursion.indexes import clone_indexes, register_partitioned_indexes
 from txndb.sql.parse import ast
+
+
+class _Family(NamedTuple):
+    """A partitioned table, and those of its partitions that may not match it."""
+
+    parent: TableDesc
+    partitions: list[TableDesc]
+    earlier_ids: frozenset[int]
+    """The ids of all partitions that it had before the statement."""
 
 
 async def follow_parents(c: DdlContext, before: Catalog, node: ast.Statement, *, cascade: bool) -> None:
@@ -38,22 +51,25 @@ async def follow_parents(c: DdlContext, before: Catalog, node: ast.Statement, *,
         was = old.get(table.id)
         if isinstance(was, TableDesc) and was.bound and table.bound:
             _check_clones_remain(table_of(c.catalog, table.parent_ids[0]), was, table)
-    for parent in _partitioned(c, before):
+    for parent, partitions, earlier_ids in _families(c, before):
         register_partitioned_indexes(
             c, parent, only=only and parent.name == cast(ast.AlterTable, node).table.name
         )
-        for child in children_of(c.catalog, parent):
-            new = child.id not in getattr(old.get(parent.id, parent), "child_ids", ())
+        for child in partitions:
+            new = child.id not in earlier_ids
             await clone_indexes(c, c.current(parent), c.current(child), new=new, cascade=cascade)
-    for parent in _partitioned(c, before):
-        for child in children_of(c.catalog, parent):
-            await _clone_foreign_keys(c, parent, c.current(child))
+    for parent, partitions, earlier_ids in _families(c, before):
+        for child in partitions:
+            is_empty = isinstance(node, ast.CreateTable) and child.id not in old
+            await _clone_foreign_keys(c, parent, c.current(child), is_empty=is_empty)
             await _clone_triggers(c, parent, c.current(child))
-            _share_identities(c, old.get(parent.id), parent, c.current(child))
-    for parent in _partitioned(c, before):
-        referenced = bool(c.catalog.referencing(parent.id)) or parent.ancestor_is_referenced
-        for child in children_of(c.catalog, parent):
-            _put(c, replace(child, ancestor_is_referenced=referenced))
+            _share_identities(
+                c, old[parent.id] if child.id in earlier_ids else None, parent, c.current(child)
+            )
+    for parent, partitions, _ in _families(c, before):
+        is_referenced = _is_referenced(c, parent)
+        for child in partitions:
+            _put(c, replace(child, ancestor_is_referenced=is_referenced))
     for table in _changed(c, before):
         _check_hierarchy(table)
 
@@ -64,16 +80,49 @@ def _put(c: DdlContext, table: TableDesc) -> None:
 
 
 def _changed(c: DdlContext, before: Catalog) -> list[TableDesc]:
-    return [new for _, new in c.catalog.changes_since(before) if isinstance(new, TableDesc)]
+    return [new for _, new in c.changes_since(before) if isinstance(new, TableDesc)]
 
 
-def _partitioned(c: DdlContext, before: Catalog) -> Iterator[TableDesc]:
-    """Yield the current descriptors of the changed partitioned tables and their partitioned descendants,
-    parents first.
-    """
-    for top in _changed(c, before):
-        if top.strategy:
-            yield from (c.current(one) for one in hierarchy_of(c.catalog, top) if one.strategy)
+def _families(c: DdlContext, before: Catalog) -> Iterator[_Family]:
+    """Yield the changed partitioned tables and those below them, parents first, as they are when they are reached."""
+    changed = _changed(c, before)
+    changed_partitions = defaultdict(list)
+    for table in changed:
+        if table.bound is not None:
+            changed_partitions[table.parent_ids[0]].append(table)
+    for top in changed:
+        if not top.strategy:
+            continue
+        if _concerns_all_partitions(c, before, c.current(top)):
+            below = hierarchy_of(c.catalog, top)[1:]
+            child_ids = list(top.child_ids)
+        else:
+            below = [one for child in changed_partitions[top.id] for one in hierarchy_of(c.catalog, child)]
+            child_ids = [child.id for child in changed_partitions[top.id]]
+        c.concurrency.expect_tables(below)
+        yield _family(c, before, top, child_ids)
+        yield from (_family(c, before, one, one.child_ids) for one in below if one.strategy)
+
+
+def _family(c: DdlContext, before: Catalog, parent: TableDesc, child_ids: Iterable[int]) -> _Family:
+    earlier_ids = frozenset(getattr(before.descriptors.get(parent.id), "child_ids", ()))
+    return _Family(c.current(parent), [table_of(c.catalog, one) for one in child_ids], earlier_ids)
+
+
+def _concerns_all_partitions(c: DdlContext, before: Catalog, parent: TableDesc) -> bool:
+    """Return whether more has happened to a partitioned table than that partitions have come or gone."""
+    was = before.descriptors.get(parent.id)
+    if not isinstance(was, TableDesc) or replace(was, child_ids=parent.child_ids) != parent:
+        return True
+    # Dropping a foreign key leaves the partitions marked. They all have the same mark, so one of them tells.
+    sibling = before.descriptors[was.child_ids[0]] if was.child_ids else None
+    return isinstance(sibling, TableDesc) and sibling.ancestor_is_referenced != _is_referenced(c, parent)
+
+
+def _is_referenced(c: DdlContext, parent: TableDesc) -> bool:
+    """Return whether a foreign key references the table or an ancestor. Other changes of its owner do not conflict."""
+    c.catalog.note((referrers_of(parent.id),))
+    return c.catalog.is_referenced(parent.id) or parent.ancestor_is_referenced
 
 
 def _check_hierarchy(table: TableDesc) -> None:
@@ -114,7 +163,7 @@ def _parts(table: TableDesc) -> list[IndexDesc | ForeignKeyDesc | TriggerDesc]:
     return [*table.named_indexes, *table.foreign_keys, *table.triggers]
 
 
-async def _clone_foreign_keys(c: DdlContext, parent: TableDesc, child: TableDesc) -> None:
+async def _clone_foreign_keys(c: DdlContext, parent: TableDesc, child: TableDesc, *, is_empty: bool) -> None:
     known = {0, *(key.id for key in parent.foreign_keys)}
     _put(c, replace(child, foreign_keys=tuple(key for key in child.foreign_keys if key.parent_id in known)))
     for key in parent.foreign_keys:
@@ -145,29 +194,28 @@ async def _clone_foreign_keys(c: DdlContext, parent: TableDesc, child: TableDesc
             if valid and not found[0].valid:
                 await test_rows(c, c.current(child), replace(found[0], enforced=True))
         else:
-            await _add_foreign_key(c, child, replace(wanted, id=await c.new_oid(), parent_id=key.id))
+            clone = replace(wanted, id=await c.new_oid(), parent_id=key.id)
+            await _add_foreign_key(c, child, clone, is_empty=is_empty)
 
 
-async def _add_foreign_key(c: DdlContext, table: TableDesc, key: ForeignKeyDesc) -> None:
+async def _add_foreign_key(c: DdlContext, table: TableDesc, key: ForeignKeyDesc, *, is_empty: bool) -> None:
     if key.name in table.constraint_names:
         parts = [table.name, *(table.column_at(position).name for position in key.columns)]
         key = replace(key, name=constraint_name(table, None, parts, "fkey"))
     c.apply([replace(table, foreign_keys=(*table.foreign_keys, key))])
-    if key.valid:
+    c.catalog.note((key.table_id,))
+    if key.valid and not is_empty:
         await test_rows(c, c.current(table), key)
 
 
 def _share_identities(c: DdlContext, earlier: Descriptor | None, parent: TableDesc, child: TableDesc) -> None:
-    """Make a partition's columns follow the identity columns of its parent, whose earlier descriptor is given.
+    """Make a partition's columns follow the identity columns of its parent.
 
-    They begin to do so when the partition or the identity is new, and only since PostgreSQL 17.
+    They begin to do so when the partition or the identity is new, and only since PostgreSQL 17. `earlier` is the
+    parent before the statement, or None if the partition is new.
     """
-    had_child = isinstance(earlier, TableDesc) and child.id in earlier.child_ids
-    known = (
-        {column.sequence_id for column in earlier.columns if column.identity}
-        if isinstance(earlier, TableDesc) and had_child
-        else set()
-    )
+    earlier_columns = earlier.columns if isinstance(earlier, TableDesc) else ()
+    known = {column.sequence_id for column in earlier_columns if column.identity}
     for name, column in visible_columns(parent).items():
         own = column_of(child, name)
         begins = (

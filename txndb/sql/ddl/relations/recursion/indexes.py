@@ -15,7 +15,7 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import INDEX_DEFINITION, IndexDesc, TableDesc, copied, recorded
-from txndb.sql.catalog.inheritance import children_of, parent_index, parents_of
+from txndb.sql.catalog.inheritance import parent_index, parents_of, table_of
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.expressions.definitions import row_binder, syntax_of
@@ -197,7 +197,14 @@ def attach_index(c: DdlContext, name: ast.Name, action: ast.Attach) -> None:
 
 
 def _validate(c: DdlContext, table: TableDesc, whole: IndexDesc) -> None:
-    if all((part := _part_of(child, whole)) and part.valid for child in children_of(c.catalog, table)):
-        c.apply([table.with_index(replace(whole, valid=True))])
-        if above := parent_index(c.catalog, table, whole):
-            _validate(c, parents_of(c.catalog, table)[0], above)
+    """Make an index valid if every partition has a valid part. If one has none, the statement relies on that alone."""
+    untracked = c.catalog.tracking(None)
+    for child_id in table.child_ids:
+        part = _part_of(table_of(untracked, child_id), whole)
+        if part is None or not part.valid:
+            c.catalog.note((child_id,))
+            return
+    c.catalog.note(table.child_ids)
+    c.apply([table.with_index(replace(whole, valid=True))])
+    if above := parent_index(c.catalog, table, whole):
+        _validate(c, parents_of(c.catalog, table)[0], above)
