@@ -14,6 +14,7 @@ from tests.support.ranges.canaries import canaries_of
 from tests.support.ranges.lock_script import LockScript, make_txn
 from txndb.errors import InternalError
 from txndb.primitives.ids import RangeId
+from txndb.ranges.escalation import escalate
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED
 from txndb.ranges.locks import LockTable
 from txndb.ranges.pointlocks import REBUILD_POINTS_MIN
@@ -57,6 +58,24 @@ def test_releasing_the_locks_of_a_bulk_load_keeps_the_locks_of_other_transaction
     assert table.acquire(late, [(keys[0], keys[-1] + b"z", SHARED)], "late")
     assert not table.acquire(late, [(b"x", None, SHARED)], "late again")
     table.validate()
+
+
+def test_escalation_in_one_of_many_indexes_does_not_walk_the_locks_in_the_others() -> None:
+    class Unwalkable(dict[bytes, int]):
+        def items(self):
+            raise AssertionError("all locks were walked")
+
+    table = LockTable(RangeId(1), 1)
+    load, other = table.open(make_txn("load", 1), b""), table.open(make_txn("other", 2), b"")
+    assert load is not None
+    assert other is not None
+    keys = [b"%03d" % number for number in range(200)]
+    assert table.acquire(load, [(key, None, EXCLUSIVE) for key in keys[::2]], "load")
+    assert table.acquire(load, [(keys[101], None, SHARED)], "load")
+    assert table.acquire(other, [(keys[105], None, EXCLUSIVE)], "other")
+    load.points = Unwalkable(load.points)
+    assert escalate(table, load, (b"100", b"110"), EXCLUSIVE) == [(b"100", b"104\0"), (b"106", b"108\0")]
+    assert [key for key in keys[98:111] if key in load.points] == [b"098", b"101", b"110"]
 
 
 def test_transaction_does_not_conflict_with_its_own_locks() -> None:

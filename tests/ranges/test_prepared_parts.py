@@ -1,46 +1,53 @@
-"""A large transaction prepares its writes in several Raft entries, called parts.
+"""The parts of a prepared transaction are found in key order, without visiting all of them."""
 
-After the commit, turning one part into stored rows ("resolving" it) must cost the same however many parts there are.
-"""
+from random import Random
 
-from __future__ import annotations
-
-from tests.support.golden import parse_command
+from tests.support.calls import count_calls
 from tests.support.ranges.lock_script import make_txn
-from tests.support.ranges.range_script import RangeScript, stamp
-from tests.support.ranges.steps import steps_of
-from txndb.ranges import api
-from txndb.ranges.lockitems import EXCLUSIVE
-
-KEYS_PER_PART = 100
+from txndb.ranges.pacing import LARGE_PART_BYTES
+from txndb.ranges.state.prepared import PreparedAttempt
+from txndb.ranges.state.records import UNBOUNDED, CarryingPrepareRecord
 
 
-def steps_of_first_resolve(parts: int) -> int:
-    """Commit a transaction whose writes were prepared in `parts` batches, and measure the cost of applying the first.
-
-    The result is the number of Python bytecode instructions that the first `Resolve` request takes.
-    """
-    script = RangeScript()
-    script.handle(parse_command("range", 1))
-    script.handle(parse_command("time 1000", 2))
-    holder = script.at.leaseholder
-    txn, keys = make_txn("A", 1), [b"k%06d" % number for number in range(parts * KEYS_PER_PART)]
-    locked = holder.handle(api.Get(txn, b"", keys, EXCLUSIVE, False), None)
-    assert isinstance(locked, api.Values)
-
-    def do(request: api.Request) -> None:
-        script.asked[0] = ("", [], False)
-        assert holder.handle(request, 0) is None
-        script._do_apply(parse_command("apply", 3))
-
-    for first in range(0, len(keys), KEYS_PER_PART):
-        part = keys[first : first + KEYS_PER_PART]
-        writes: list[api.Write] = [(key, b"v") for key in part]
-        do(api.Prepare(txn, locked.token, [(key, None) for key in part], writes, keys[0], stamp(500)))
-    do(api.Decide(txn, keys[0], stamp(600), [keys[0], keys[-1]]))
-    resolve = api.Resolve(txn.attempt, stamp(600), [keys[0]])
-    return steps_of(lambda: do(resolve))
+def staged():
+    return PreparedAttempt(CarryingPrepareRecord(make_txn("load", 1), UNBOUNDED, b"a", []))
 
 
-def test_cost_of_resolving_one_part_of_a_large_commit_does_not_grow_with_the_number_of_parts() -> None:
-    assert steps_of_first_resolve(40) < 1.5 * steps_of_first_resolve(2)
+def test_searches_equal_those_that_visit_every_part():
+    random = Random(1)
+    prepared = staged()
+
+    def span():
+        low = random.randrange(40)
+        return bytes([low]), bytes([low + random.choice([0, 1, 2, 20])])
+
+    for _ in range(1000):
+        number = random.randrange(12)
+        if number in prepared.parts and random.random() < 0.8:
+            prepared.remove(number)
+        else:
+            size_bytes = LARGE_PART_BYTES if random.random() < 0.1 else 1
+            prepared.add(number, [(key, b"") for key in span()], size_bytes)
+        parts = sorted(prepared.parts.items(), key=lambda item: item[1].first_key)
+        start, end = span()
+        meeting = [number for number, part in parts if part.first_key < end and start <= part.last_key]
+        assert prepared.part_of(start, end) == next(iter(meeting), None)
+        assert prepared.has_large_parts == any(part.size_bytes >= LARGE_PART_BYTES for _, part in parts)
+        if parts:
+            assert (prepared.lowest_part(), prepared.first_key()) == (parts[0][0], parts[0][1].first_key)
+
+
+def test_resolving_all_parts_takes_linear_work():
+    def calls(count):
+        prepared = staged()
+        for number in range(count):
+            prepared.add(number, [(b"%04d" % number, b"")], 1)
+
+        def resolve():
+            while prepared.parts and not prepared.has_large_parts:
+                key = prepared.first_key()
+                prepared.remove(prepared.part_of(key, key + b"\0"))
+
+        return count_calls(resolve)
+
+    assert calls(200) < 2.1 * calls(100)

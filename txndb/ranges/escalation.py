@@ -21,13 +21,8 @@ SECTIONS_MAX: Final = 1024
 def escalate(table: LockTable, entry: LockEntry, span: Span, mode: int) -> list[Span]:
     """Join the entry's locks of `mode` within `span`, and return the spans that it then holds there, in key order."""
     start, end = span
-    keys = [key for key, held_mode in entry.points.items() if held_mode == mode and start <= key < end]
-    held = [(key, key + b"\0") for key in keys]
-    held += [
-        (max(low, start), min(high, end))
-        for low, high, held_mode in entry.spans
-        if held_mode == mode and low < end and start < high
-    ]
+    keys = table.points_in(entry, start, end, mode)
+    held = [(key, key + b"\0") for key in keys] + entry.spans.parts_in(start, end, mode)
     if not held:
         return []
     held.sort()

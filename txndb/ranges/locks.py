@@ -477,6 +477,14 @@ class LockTable:
         """Lock spans that consist of the entry's own locks, and of gaps that `is_free` has just found free."""
         self._grant(entry, [(start, end, mode) for start, end in spans])
 
+    def points_in(self, entry: LockEntry, start: bytes, end: bytes, mode: int) -> list[bytes]:
+        """Return the keys in [start, end) on which the entry has single-key locks of `mode`, in no particular order."""
+        points = entry.points
+        count, keys = self._points.between(start, end)
+        if 4 * count < len(points):
+            return [key for key in keys if points.get(key) == mode]
+        return [key for key, held_mode in points.items() if held_mode == mode and start <= key < end]
+
     def drop_points(self, entry: LockEntry, keys: Iterable[bytes]) -> None:
         """Remove the entry's single-key locks on `keys`, if it has any. This grants no waiting request."""
         points = entry.points

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain
+from itertools import accumulate, chain
 from typing import NamedTuple
 
 from txndb.primitives.ids import Timestamp
@@ -37,13 +38,31 @@ class Part(NamedTuple):
         return (self.first_key, self.last_key) if self.writes is None else list(map(key_of, self.writes))
 
 
+class _KeyOrder(NamedTuple):
+    """The numbers of the parts by their first keys, for a transaction that writes thousands of indexes."""
+
+    numbers: list[int]
+    reach: list[bytes]
+    """For each position, a key that is at or above the last keys of all parts up to there. They ascend."""
+
+
 class PreparedAttempt:
     """The prepared, not yet visible writes of one transaction attempt in this range.
 
     A large transaction prepares them in several *parts*, each of which is a separate record in the engine.
     """
 
-    __slots__ = ("_carried_locks", "anchor", "bound", "is_complete", "listed_keys", "parts", "txn")
+    __slots__ = (
+        "_carried_locks",
+        "_large_numbers",
+        "_order",
+        "anchor",
+        "bound",
+        "is_complete",
+        "listed_keys",
+        "parts",
+        "txn",
+    )
 
     def __init__(self, record: CarryingPrepareRecord | PrepareCommand) -> None:
         self.txn = record.txn
@@ -61,6 +80,9 @@ class PreparedAttempt:
         self.is_complete = False
         """Whether `FixBound` has set `bound` after the last part was prepared, so that no further part will come."""
         self.parts: dict[int, Part] = {}
+        """Only `add` and `remove` may change which parts there are."""
+        self._large_numbers: set[int] = set()
+        self._order: _KeyOrder | None = None
 
     @property
     def is_staged(self) -> bool:
@@ -70,7 +92,7 @@ class PreparedAttempt:
     @property
     def has_large_parts(self) -> bool:
         """Whether resolving a part may take so long that it has to be paced."""
-        return self.is_staged and any(part.size_bytes >= LARGE_PART_BYTES for part in self.parts.values())
+        return self.is_staged and bool(self._large_numbers)
 
     def known_keys(self) -> Iterator[bytes]:
         """Iterate over the written keys, but only over the first and the last of each staged part."""
@@ -89,6 +111,27 @@ class PreparedAttempt:
         # Python's garbage collector would scan a list repeatedly.
         kept_writes = None if self.is_staged else tuple(writes)
         self.parts[number] = Part(writes[0][0], writes[-1][0], size_bytes, kept_writes, superseded_bytes)
+        self._order = None
+        if size_bytes >= LARGE_PART_BYTES:
+            self._large_numbers.add(number)
+        else:
+            self._large_numbers.discard(number)
+
+    def remove(self, number: int) -> None:
+        del self.parts[number]
+        self._large_numbers.discard(number)
+        if self._order is not None:
+            position = self._order.numbers.index(number)
+            del self._order.numbers[position], self._order.reach[position]
+
+    def _in_key_order(self) -> _KeyOrder:
+        if self._order is None:
+            parts = self.parts
+            numbers = sorted(parts, key=lambda number: parts[number].first_key)
+            self._order = _KeyOrder(
+                numbers, list(accumulate([parts[number].last_key for number in numbers], max))
+            )
+        return self._order
 
     def fix(self, bound: Timestamp) -> None:
         """Set the lowest commit timestamp after all parts are prepared. From then on, readers at or above it wait."""
@@ -99,12 +142,18 @@ class PreparedAttempt:
 
     def part_of(self, start: bytes, end: bytes) -> int | None:
         """Return the number of the lowest part of the writes whose key span overlaps [start, end), or None."""
-        meeting = [n for n, part in self.parts.items() if part.first_key < end and start <= part.last_key]
-        return min(meeting, key=lambda number: self.parts[number].first_key, default=None)
+        numbers, reach = self._in_key_order()
+        for position in range(bisect_left(reach, start), len(numbers)):
+            part = self.parts[numbers[position]]
+            if part.first_key >= end:
+                break
+            if start <= part.last_key:
+                return numbers[position]
+        return None
 
     def first_key(self) -> bytes:
         """The lowest key not resolved yet."""
-        return min(part.first_key for part in self.parts.values())
+        return self.parts[self.lowest_part()].first_key
 
     def last_key(self) -> bytes:
         """The highest key not resolved yet."""
@@ -114,7 +163,7 @@ class PreparedAttempt:
         """Return the number of the part of the writes that contains the lowest unresolved key."""
         if len(self.parts) == 1:
             return next(iter(self.parts))
-        return min(self.parts, key=lambda number: self.parts[number].first_key)
+        return self._in_key_order().numbers[0]
 
     def record(self, writes: Sequence[Write]) -> PrepareRecord:
         """Return the record under which `writes`, one part of the prepared writes, is stored in the engine."""

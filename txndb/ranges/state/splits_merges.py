@@ -105,7 +105,7 @@ def _divide_prepare(
         if left:
             state.put_part(batch, prepared, number, left)
         else:
-            del prepared.parts[number]
+            prepared.remove(number)
             batch.delete(keys.prepare_key(state.range_id, attempt, number))
     if not prepared.parts:
         del state.prepares[attempt]

@@ -235,7 +235,7 @@ def apply_resolve(state: RangeState, batch: WriteBatch, entry: Entry, command: R
     if number is None:
         number = prepared.lowest_part()
     writes = state.read_part(prepared, number)
-    del prepared.parts[number]
+    prepared.remove(number)
     batch.delete(keys.prepare_key(state.range_id, command.attempt, number))
     if command.at:
         state.write_versions(batch, writes, command.at)

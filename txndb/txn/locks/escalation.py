@@ -36,6 +36,7 @@ RECORDS_MAX = 32_768
 HOPELESS_RECORDS: Final = 300_000
 """If escalation has left this many records, it is not tried again, because it would block the event loop too long."""
 UNCOUNTED_RECORDS_MAX: Final = 1024
+INDEXES_PER_TURN: Final = 100
 
 
 class _Group(NamedTuple):
@@ -102,7 +103,9 @@ async def _escalate_in_range(
     spans: Sequence[LockedSpan],
 ) -> None:
     token = attempt.footprint.token_for(descriptor)
-    for start, end, _ in spans if token else ():
+    for count, (start, end, _) in enumerate(spans if token else (), 1):
+        if count % INDEXES_PER_TURN == 0:
+            await asyncio.sleep(0)
         assert end is not None
         response = await sender.send(
             start, api.Escalate(attempt.meta, token, start, end, mode), sender.deadline_us()
