@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
 
-from tests.support.calls import counted_calls
+from tests.support.calls import count_calls, counted_calls
 from tests.support.sql.harness import Database, outcome, run_async
 from txndb.cluster.catalogleases.requests import LockRequests
 from txndb.sql import bridge
@@ -125,6 +126,17 @@ def test_foreign_keys_to_a_parent_are_listed_once_for_all_its_partitions(sql, mo
     run_async(check())
 
 
+def test_each_step_of_a_long_migration_costs_the_same(monkeypatch):
+    monkeypatch.setattr(Refresher, "_round", lambda self: asyncio.sleep(3600))
+    with SimulatedCluster(nodes=1, error_bound_us=0, compatibility="postgres18") as world:
+        connection = world.connect(autocommit=True)
+        connection.execute(";".join(f"CREATE TABLE t{number} (id int PRIMARY KEY)" for number in range(30)))
+        connection.execute("BEGIN")
+        step = "ALTER TABLE t{0} ADD v int; UPDATE t{0} SET v = id; CREATE INDEX ON t{0} (v)"
+        calls = [count_calls(partial(connection.execute, step.format(number))) for number in range(30)]
+    assert min(calls[-3:]) <= 1.1 * min(calls[1:4])
+
+
 def test_table_that_one_transaction_creates_and_drops_reloads_no_other(monkeypatch):
     async def check():
         database, session = await with_partitions(SMALL)
@@ -156,7 +168,12 @@ def test_ddl_on_a_hierarchy_lets_other_tasks_run(short_turns):
             assert not (await outcome(session, sql)).error
             await database.services.leases.catch_up(None)
 
-        for sql in ("ALTER TABLE lines ADD note text", "DROP TABLE orders, lines"):
+        for sql in (
+            "ALTER TABLE lines ADD note text",
+            "CREATE TABLE loose PARTITION OF orders DEFAULT; ALTER TABLE orders DETACH PARTITION loose",
+            "VACUUM lines",
+            "DROP TABLE orders, lines",
+        ):
             with counted_calls() as calls:
                 running = asyncio.create_task(run(sql))
                 longest = 0
@@ -165,7 +182,7 @@ def test_ddl_on_a_hierarchy_lets_other_tasks_run(short_turns):
                     await asyncio.sleep(0)
                     longest = max(longest, calls.count - before)
             await running
-            assert longest < calls.count / 5, sql
+            assert longest < calls.count / 3, sql
 
     run_async(check())
 

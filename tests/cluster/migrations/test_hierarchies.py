@@ -13,6 +13,7 @@ from txndb.sql import bridge
 from txndb.sql.catalog import store, uses
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.ddl.relations.recursion import clones
+from txndb.sql.session.blocks import migrations
 from txndb.sql.session.ddl_attempts import DdlAttempt
 from txndb.testing.world import SimulatedCluster
 
@@ -82,6 +83,27 @@ def test_random_ddl_has_the_results_of_visiting_every_partition(seed, monkeypatc
     monkeypatch.setattr(DdlAttempt, "expect_tables", lambda *_: None)
     for step, plain in zip(quick, run_async(history_of(seed)), strict=True):
         assert step == plain
+
+
+def test_tables_of_a_migration_follow_its_statements_and_savepoints():
+    async def check():
+        random = Random(1)
+        session = await Database().postgres18_session()
+        partitions = [STATEMENTS[0].format(a=1), STATEMENTS[1].format(a=2), STATEMENTS[3].format(a=1, b=1)]
+        for sql in (SCHEMA, *partitions, "BEGIN; SAVEPOINT s"):
+            assert not (await outcome(session, sql)).error
+        use = session.transactions.current.catalog_use
+        for template in random.choices(STATEMENTS, k=50):
+            await outcome(session, template.format(a=random.randint(1, 3), b=random.randint(1, 2)))
+            await outcome(session, random.choice(["SAVEPOINT s", "SELECT"]))
+            await outcome(session, "ROLLBACK TO s")
+            committed = use.base.with_changes((), ())
+            own = use.catalog.with_changes((), ())
+            for tables_of in (migrations.altered_tables, migrations.tables_against_writers):
+                assert tables_of(use.base, use.catalog) == tables_of(committed, own)
+        assert migrations.altered_tables(use.base, use.catalog)
+
+    run_async(check())
 
 
 def test_catalog_and_changed_keys_are_the_same_in_batches_as_at_once(monkeypatch):

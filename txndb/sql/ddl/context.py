@@ -54,7 +54,7 @@ from txndb.txn.api import KV, ReadView, Txn
 T = TypeVar("T", bound=Owned)
 
 CHANGE_STEPS: Final = 50
-"""What changing one object counts as, for the statement's yield points (`bridge`)."""
+"""What changing one object or opening a scan counts as, for the statement's yield points (`bridge`)."""
 VISIT_STEPS: Final = 5
 """The same for examining one."""
 

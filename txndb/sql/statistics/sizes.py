@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple
 
+from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.executor.codegen import Codegen
 from txndb.sql.executor.scans.pushdown import Groups, read_groups
@@ -22,6 +23,7 @@ from txndb.txn.api import KeyValue, ReadView, Span
 
 FIRST_ENTRIES: Final = 256
 """The number of entries that are read to estimate the average entry size."""
+SCAN_STEPS: Final = 25
 
 
 class RangeSize(NamedTuple):
@@ -58,6 +60,7 @@ class Layout(NamedTuple):
 
 async def first_entries(view: ReadView, spans: Sequence[Span]) -> list[KeyValue]:
     """Return up to `FIRST_ENTRIES` entries. An index that has fewer is not worth a request for its layout."""
+    yield_point(SCAN_STEPS)  # On the leaseholder's node, a short scan does not wait.
     first: list[KeyValue] = []
     for start, end in spans:
         if wanted := FIRST_ENTRIES - len(first):

@@ -30,12 +30,13 @@ from txndb.releases.versions import Since
 from txndb.resources.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
 from txndb.resources.pool import Pool
 from txndb.sql.binder.modify.dml import default_of
+from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, rowid_key, table_fields
 from txndb.sql.catalog.key_versions import without_key_version
 from txndb.sql.catalog.replacements import Rewrite, record_replacement
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import garbage_key
-from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.context import CHANGE_STEPS, DdlContext
 from txndb.sql.ddl.index_data.index_columns import (
     Transform,
     Values,
@@ -311,6 +312,7 @@ async def each_row(
     without its index entry (rule D7). If `view` is given, the scan reads through it instead of the transaction.
     `decode_page` replaces the codec's function for the rows that arrive in pages.
     """
+    yield_point(CHANGE_STEPS)
     await c.concurrency.before_locking_rows(c.catalog, () if view else (codec.table.id,))
     view = view or c.txn
     decode_page = decode_page or codec.decode_page

@@ -6,11 +6,12 @@ commits. A statement that copies or checks the table's rows in between must ther
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from typing import Any
 
 from msgspec.structs import replace
 
-from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
+from txndb.sql.catalog.descriptors import Descriptor, ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of, table_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.temporary import temporary_schema_of
@@ -19,6 +20,32 @@ from txndb.sql.executor.executable import Executable
 from txndb.sql.plan.physical import InsertPlan, Plan
 from txndb.txn.api import Txn
 
+_TablesOfChange = Callable[[Catalog, Descriptor | None, Descriptor | None], set[int]]
+
+
+def _tables_of_changes(committed: Catalog, own: Catalog, tables_of: _TablesOfChange) -> frozenset[int]:
+    """Return all ids that `tables_of` gives for the objects that differ between two catalogs.
+
+    A migration asks after each statement, so only the objects that differ from the last call's catalog are examined.
+    """
+    cached = own.derived.get((tables_of, committed.version))
+    if isinstance(cached, frozenset):
+        return cached
+    last: Any = committed.derived.get(tables_of)
+    last_descriptors, last_ids = last or (committed.descriptors, {})
+    ids_by_object: dict[int, set[int]] = last_ids.copy()
+    untracked = committed.tracking(None)
+    for object_id in own.descriptors.differing_keys(last_descriptors):
+        before = committed.descriptors.get(object_id)
+        after = own.descriptors.get(object_id)
+        ids_by_object[object_id] = set() if before == after else tables_of(untracked, before, after)
+        if not ids_by_object[object_id]:
+            del ids_by_object[object_id]
+    if own.descriptors is not committed.descriptors:
+        committed.derived[tables_of] = own.descriptors, ids_by_object
+    table_ids = own.derived[tables_of, committed.version] = frozenset[int]().union(*ids_by_object.values())
+    return table_ids
+
 
 def altered_tables(committed: Catalog, own: Catalog) -> frozenset[int]:
     """Return the ids of the existing permanent tables that a transaction's DDL has changed, with their partitions and
@@ -26,22 +53,15 @@ def altered_tables(committed: Catalog, own: Catalog) -> frozenset[int]:
 
     `own` is the transaction's catalog, and `committed` is the catalog that it started from.
     """
-    cache_key = "altered tables", committed.version
-    cached = own.derived.get(cache_key)
-    if isinstance(cached, frozenset):
-        return cached
-    committed = committed.tracking(None)
-    table_ids: set[int] = set()
-    for before, after in own.changes_since(committed):
-        if not isinstance(before, TableDesc) or committed.is_temporary(before):
-            continue
-        if (
-            not isinstance(after, TableDesc)
-            or replace(after, comment=before.comment, acl=before.acl) != before
-        ):
-            table_ids.update(table.id for table in hierarchy_of(committed, before))
-    altered = own.derived[cache_key] = frozenset(table_ids)
-    return altered
+    return _tables_of_changes(committed, own, _altered_by)
+
+
+def _altered_by(committed: Catalog, before: Descriptor | None, after: Descriptor | None) -> set[int]:
+    if not isinstance(before, TableDesc) or committed.is_temporary(before):
+        return set()
+    if isinstance(after, TableDesc) and replace(after, comment=before.comment, acl=before.acl) == before:
+        return set()
+    return {table.id for table in hierarchy_of(committed, before)}
 
 
 def altered_tables_read(committed: Catalog, own: Catalog, plan: Plan) -> list[int]:
@@ -53,20 +73,16 @@ def altered_tables_read(committed: Catalog, own: Catalog, plan: Plan) -> list[in
 def tables_against_writers(committed: Catalog, own: Catalog) -> frozenset[int]:
     """Return the ids of the permanent tables whose writers the transaction's commit will wait for, and of new tables
     with a foreign key to one of them."""
-    cache_key = "tables against writers", committed.version
-    cached = own.derived.get(cache_key)
-    if isinstance(cached, frozenset):
-        return cached
-    table_ids: set[int] = set()
-    for before, after in own.changes_since(committed):
-        if not isinstance(after, TableDesc) or after.query is not None or is_harmless(before, after):
-            continue
-        known = {key.id for key in before.foreign_keys} if isinstance(before, TableDesc) else set()
-        ids = [after.id, *(key.table_id for key in after.foreign_keys if key.id not in known)]
-        if shared := _shared_tables(committed, ids):
-            table_ids |= shared | {after.id}
-    changed_ids = own.derived[cache_key] = frozenset(table_ids)
-    return changed_ids
+    return _tables_of_changes(committed, own, _shut_out_by)
+
+
+def _shut_out_by(committed: Catalog, before: Descriptor | None, after: Descriptor | None) -> set[int]:
+    if not isinstance(after, TableDesc) or after.query is not None or is_harmless(before, after):
+        return set()
+    known = {key.id for key in before.foreign_keys} if isinstance(before, TableDesc) else set()
+    ids = [after.id, *(key.table_id for key in after.foreign_keys if key.id not in known)]
+    shared = _shared_tables(committed, ids)
+    return shared | {after.id} if shared else set()
 
 
 def _shared_tables(committed: Catalog, ids: Iterable[int]) -> set[int]:
