@@ -82,6 +82,8 @@ SearchClass = type[SearchDesc]
 T = TypeVar("T")
 
 _NOTHING: Final[PersistentMap[Any, Any]] = PersistentMap()
+CHANGES_PER_TURN: Final = 100
+"""Work on more changed objects than this lets other tasks run in between."""
 MEMO_SWEEP_MIN: Final = 256
 MEMO_WEIGHT_MAX: Final = 2 * 1024 * 1024
 RECENT_CHANGES_MAX: Final = 16
@@ -269,6 +271,11 @@ class Catalog:
     def ids_under(self, key: LookupKey) -> Collection[int]:
         """Return the ids of the objects that a look-up key finds. This adds nothing to the read set."""
         return [found.id for found in self._named.get(key, ())] or self._groups.get(key, ())
+
+    def group(self, key: LookupKey) -> PersistentMap[int, Descriptor]:
+        """Return by id the objects that a look-up key lists. This adds nothing to the read set."""
+        members: PersistentMap[int, Descriptor] = self._groups.get(key, _NOTHING)
+        return members
 
     def note(self, keys: Iterable[LookupKey]) -> None:
         """Record these look-up keys as read, for example when a cached result that depends on them is reused."""
@@ -725,10 +732,12 @@ def _merged(found: Iterable[Descriptor], changes: Mapping[int, Descriptor | None
     return tuple(descriptor for key in sorted(merged) if (descriptor := merged[key]) is not None)
 
 
-def write_set(before: Catalog, after: Catalog) -> frozenset[LookupKey]:
-    """Return the look-up keys whose results differ between two catalogs."""
+def write_set(
+    before: Catalog, after: Catalog, changes: Iterable[Change] | None = None
+) -> frozenset[LookupKey]:
+    """Return the look-up keys whose results differ between two catalogs, or differ because of some of the changes."""
     keys: set[LookupKey] = set()
-    for was, now in after.changes_since(before):
+    for was, now in after.changes_since(before) if changes is None else changes:
         keys |= before.dependency_keys(was) ^ after.dependency_keys(now)
         for found in (was, now):
             if found is not None:
