@@ -248,12 +248,10 @@ class RangeState:
         """
         prepared = self.prepares.get(attempt)
         if prepared is not None and wanted:
-            lowest = min(wanted)
-            highest = max(wanted)
-            for number, part in prepared.parts.items():
-                if wanted and part.first_key <= highest and lowest <= part.last_key:
-                    held = set(map(key_of, self.read_part(prepared, number)))
-                    wanted = [key for key in wanted if key not in held]
+            for number in prepared.parts_between(min(wanted), max(wanted) + b"\0"):
+                held = set(map(key_of, self.read_part(prepared, number)))
+                if not (wanted := [key for key in wanted if key not in held]):
+                    break
         return wanted
 
     def undecided(self, attempt: AttemptId) -> PreparedAttempt | None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, chain
 from typing import NamedTuple
@@ -110,12 +110,27 @@ class PreparedAttempt:
         """Add or replace a part, whose record has the given size."""
         # Python's garbage collector would scan a list repeatedly.
         kept_writes = None if self.is_staged else tuple(writes)
+        if number in self.parts:
+            self._order = None
         self.parts[number] = Part(writes[0][0], writes[-1][0], size_bytes, kept_writes, superseded_bytes)
-        self._order = None
+        self._add_to_order(number)
         if size_bytes >= LARGE_PART_BYTES:
             self._large_numbers.add(number)
         else:
             self._large_numbers.discard(number)
+
+    def _add_to_order(self, number: int) -> None:
+        """Parts arrive nearly in the order of their keys, so few follow a new one."""
+        if self._order is None:
+            return
+        numbers, reach = self._order
+        parts = self.parts
+        position = bisect_right(numbers, parts[number].first_key, key=lambda other: parts[other].first_key)
+        numbers.insert(position, number)
+        last_keys = [parts[other].last_key for other in numbers[position:]]
+        reach[position:] = list(accumulate(last_keys, max, initial=reach[position - 1] if position else b""))[
+            1:
+        ]
 
     def remove(self, number: int) -> None:
         del self.parts[number]
@@ -142,14 +157,17 @@ class PreparedAttempt:
 
     def part_of(self, start: bytes, end: bytes) -> int | None:
         """Return the number of the lowest part of the writes whose key span overlaps [start, end), or None."""
+        return next(self.parts_between(start, end), None)
+
+    def parts_between(self, start: bytes, end: bytes) -> Iterator[int]:
+        """Yield the numbers of all such parts, lowest first."""
         numbers, reach = self._in_key_order()
         for position in range(bisect_left(reach, start), len(numbers)):
             part = self.parts[numbers[position]]
             if part.first_key >= end:
-                break
+                return
             if start <= part.last_key:
-                return numbers[position]
-        return None
+                yield numbers[position]
 
     def first_key(self) -> bytes:
         """The lowest key not resolved yet."""
