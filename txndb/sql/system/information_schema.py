@@ -124,8 +124,12 @@ def _stored_view(view: View, found: ViewDesc) -> Iterator[Row]:
     yield {
         **qualified_name(view, "table", found),
         **_view_columns(found.writable, instead, dict(found.options).get("check_option", "none")),
-        "view_definition": later(view_text, found),
+        "view_definition": later(_text_for_owner, found),
     }
+
+
+def _text_for_owner(context: CatalogContext, found: ViewDesc) -> str | None:
+    return view_text(context, found) if context.info.acl_checker(context.catalog).owns(found) else None
 
 
 info_views = _system_views + _stored_view

@@ -136,7 +136,7 @@ def pg_statistic(view: View) -> Iterator[Row]:
         (common, frequencies, bounds) = _lists(view, one)
         correlation = None if found.correlation is None else [_real(found.correlation)]
         row: dict[str, Datum] = {
-            "starelid": one.relation.id,
+            "starelid": one.relation.oid if isinstance(one.relation, IndexDesc) else one.relation.id,
             "staattnum": one.number,
             "stainherit": one.inherited,
             "stanullfrac": _real(found.null_fraction),

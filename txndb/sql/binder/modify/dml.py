@@ -618,7 +618,7 @@ class DmlBinder:
         ]
         found += [
             (c.name, exprs.bind_condition(restore(self.st.catalog, c.expression, table), "CHECK"))
-            for c in table.checks
+            for c in sorted(table.checks, key=lambda check: check.name)
             if c.enforced
         ]
         if table.bound is not None:
