@@ -15,7 +15,8 @@ import click
 
 from txndb.server.lazygroup import Commands, LazyGroup
 
-GC_THRESHOLDS: Final = (50_000, 20, 50)
+GC_THRESHOLDS: Final = (50_000, 4, 250)
+"""A collection of the middle generation visits at most 250,000 objects, which takes about 0.1 s."""
 CONNECTION_WAIT_S_MAX: Final = 86_400
 COMMANDS: Final[Commands] = {
     "start": ("txndb.server.cli", "start", "Start a node."),
