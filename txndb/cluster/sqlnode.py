@@ -402,6 +402,7 @@ class SqlNode:
         if catalog is not None and now_us >= self._sweep_due_us:
             self._sweep_due_us = now_us + SWEEP_EVERY_US
             self.services.forget_dropped(catalog)
+            self._node.spawn(self.services.forget_outdated_plans(catalog), "outdated plans")
             if self.services.orphaned_counters.candidates:
                 self._node.spawn(self._delete_orphaned_counters(), "orphaned counters")
 

@@ -10,7 +10,7 @@ from random import Random
 import pytest
 
 from tests.support.calls import counted_calls
-from tests.support.sql.harness import Database, new_session, outcome, rows, run_async
+from tests.support.sql.harness import Database, error_of, new_session, outcome, rows, run_async
 from txndb.sql.catalog import plan_cache
 from txndb.sql.catalog.leases import CatalogOutdatedError
 from txndb.sql.executor import child_scans
@@ -44,38 +44,91 @@ async def run_script(session, text):
         await rows(session, statement)
 
 
-async def add_days(session, days, tables=("orders", "lines"), is_divided=False):
+async def add_days(session, days, tables=("orders", "lines"), style="plain"):
     for day in days:
         for table in tables:
             name = f"{table}_{day}"
-            text = f"CREATE TABLE {name} PARTITION OF {table} FOR VALUES FROM ({day}) TO ({day + 1})"
-            if is_divided:
+            bound = f"FOR VALUES FROM ({day}) TO ({day + 1})"
+            text = f"CREATE TABLE {name} PARTITION OF {table} {bound}"
+            if style == "divided":
                 text += f" PARTITION BY RANGE (id); CREATE TABLE {name}_all PARTITION OF {name} DEFAULT"
+            elif style == "attached":
+                own = f"CHECK (day >= {day} AND day < {day + 1})"
+                text = f"CREATE TABLE {name} (LIKE {table} INCLUDING CONSTRAINTS, {own})"
+                text += f"; ALTER TABLE {table} ATTACH PARTITION {name} {bound}"
             await run_script(session, text)
 
 
-@pytest.mark.parametrize("is_divided", [False, True])
-def test_first_execution_makes_as_many_calls_with_ten_times_the_partitions(is_divided):
+@pytest.mark.parametrize("style", ["plain", "divided", "attached"])
+def test_first_execution_makes_as_many_calls_with_ten_times_the_partitions(style):
     async def calls_of_new_statements(session, prefix):
         """Return the least count of each statement, because background work is counted too."""
         counts = defaultdict(list)
         for name in "abcd":
             session.services.plans.clear()
-            for text in STATEMENTS + (() if is_divided else ORDERED_QUERIES):
+            for text in STATEMENTS + (() if style == "divided" else ORDERED_QUERIES):
                 with counted_calls("sql") as calls:
                     await rows(session, text.format(name=prefix + name))
                 counts[text].append(calls.count)
         return {text: min(some) for text, some in counts.items()}
 
     async def run():
-        session = await new_session()
+        session = await Database().postgres18_session()
         await run_script(session, SCHEMA)
-        await add_days(session, range(4), is_divided=is_divided)
+        await add_days(session, range(4), style=style)
         await rows(session, "INSERT INTO orders VALUES (0, 0)")
         few = await calls_of_new_statements(session, "few")
-        await add_days(session, range(4, 40), is_divided=is_divided)
+        await add_days(session, range(4, 40), style=style)
         many = await calls_of_new_statements(session, "many")
         assert {text: count - few[text] for text, count in many.items() if count > few[text] + 36} == {}
+
+    run_async(run())
+
+
+def test_partitions_of_one_shape_have_their_own_checks_in_their_order():
+    async def run():
+        session = await new_session()
+        await run_script(session, SCHEMA)
+        await add_days(session, range(2), ["orders"])
+        await rows(session, "ALTER TABLE orders ADD CONSTRAINT b CHECK (abs(id) < 50)")
+        await rows(session, "ALTER TABLE orders_0 ADD CONSTRAINT c CHECK (id < 10)")
+        await rows(session, "ALTER TABLE orders_1 ADD CONSTRAINT a CHECK (id <> 60 AND id <> 5)")
+        for day, number, name in (
+            (0, 5, None),
+            (0, 20, "c"),
+            (0, 60, "b"),
+            (1, 20, None),
+            (1, 5, "a"),
+            (1, 60, "a"),
+        ):
+            for table in ("orders", f"orders_{day}"):
+                text = f"INSERT INTO {table} VALUES ({number}, {day}) ON CONFLICT DO NOTHING"
+                if name is None:
+                    await rows(session, text)
+                else:
+                    assert f'constraint "{name}"' in str(await error_of(session, text))
+
+    run_async(run())
+
+
+def test_join_on_the_partition_key_looks_for_each_key_in_one_partition(monkeypatch):
+    of = child_scans.ChildOperators.of
+    batches = []
+
+    def record(self, table_id, x):
+        batches.append(x.params[-1])
+        return of(self, table_id, x)
+
+    async def run():
+        session = await new_session()
+        await run_script(session, SCHEMA)
+        await add_days(session, range(4), ["orders"], style="divided")
+        await rows(session, "INSERT INTO orders SELECT g / 4, g % 4 FROM generate_series(0, 11) g")
+        await run_script(session, "SET enable_hashjoin = off; SET enable_mergejoin = off")
+        monkeypatch.setattr(child_scans.ChildOperators, "of", record)
+        join = "SELECT day, count(*) FROM (VALUES (3), (1), (9), (NULL)) v (day) JOIN orders USING (day) GROUP BY 1"
+        assert sorted(await rows(session, join)) == [(1, 3), (3, 3)]
+        assert batches == [[1], [3]]
 
     run_async(run())
 
@@ -191,7 +244,35 @@ def test_plan_cache_keeps_to_its_bytes_and_charges_the_budget(monkeypatch):
             assert 100_000 < plans.size_bytes <= plans.bytes_max
         assert services.budget.bytes_by_kind["plans"] == plans.size_bytes - 50_000
         plans.clear()
-        assert plans.size_bytes == services.budget.bytes_by_kind["plans"] == 0
+        assert plans.size_bytes == 31 * planner.HIERARCHY_TABLE_BYTES
+        assert services.budget.bytes_by_kind["plans"] == 0
+
+    run_async(run())
+
+
+def test_plan_counts_each_shape_and_the_sweep_lets_other_tasks_run(monkeypatch):
+    monkeypatch.setattr(plan_cache, "SWEPT_AT_ONCE", 1)
+
+    async def size_of_plan(session):
+        plans = session.services.plans
+        await rows(session, "UPDATE orders SET kind = 'warm' WHERE day = 0")
+        plans.clear()
+        before = plans.size_bytes
+        await rows(session, "UPDATE orders SET kind = 'a' WHERE day = 0")
+        return plans.size_bytes - before
+
+    async def run():
+        session = await new_session()
+        await run_script(session, SCHEMA)
+        await add_days(session, range(10), ["orders"])
+        alike = await size_of_plan(session)
+        for day in range(10):
+            await rows(session, f"CREATE INDEX ON orders_{day} (id) WHERE id > {day}")
+        assert await size_of_plan(session) > alike + 9 * 4000
+        sweep = asyncio.ensure_future(session.services.plans.remove_if(lambda _: True))
+        await asyncio.sleep(0)
+        assert not sweep.done()
+        await sweep
 
     run_async(run())
 
@@ -203,7 +284,7 @@ def test_evicted_plan_is_freed_without_the_garbage_collector():
         await rows(session, "DELETE FROM t WHERE v = 1")
         plans = session.services.plans
         references = []
-        plans.remove_if(lambda entry: isinstance(entry, bool) or references.append(weakref.ref(entry)))
+        await plans.remove_if(lambda entry: isinstance(entry, bool) or references.append(weakref.ref(entry)))
         await rows(session, "SELECT 1")
         gc.disable()
         try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from copy import copy
+from functools import partial
 from types import MappingProxyType
 from typing import Any, Protocol, cast
 
@@ -19,8 +20,9 @@ from txndb.sql.binder.privileges import RelationPrivileges, RequiredPrivileges
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.acl.lists import CREATE, SELECT
 from txndb.sql.catalog.definitions import Node, Reference, node
-from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.descriptors import PUBLIC, SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.extensions import member_relation, schemas_before
+from txndb.sql.catalog.hierarchy import Hierarchy
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.temporary import PREFIX
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualSchemas, VirtualTable
@@ -229,6 +231,8 @@ class BindContext:
         """The ids of the relations and functions that the statement references."""
         self.scanned_tables: set[int] = set()
         """The ids of the tables that the statement reads, including their partitions and children."""
+        self.hierarchies: set[Hierarchy] = set()
+        """Those that the plan keeps."""
         self.wait_policies: set[str] = set()
         """The wait policies of the statement's FOR UPDATE and similar clauses: BLOCK, NOWAIT or SKIP LOCKED."""
         self.locks_permanent_table = False
@@ -284,6 +288,13 @@ class BindContext:
         made.resolver = self.resolver
         made.cluster_version = self.cluster_version
         return made
+
+    def without_session(self) -> Callable[[], BindContext]:
+        """Return a function that makes contexts for definitions which need no session. A cached plan may keep it."""
+        info = self.info
+        nobody = SessionInfo("", info.database, info.database_id, (), role_id=PUBLIC, postgres=info.postgres)
+        env = EvalContext(semantics=self.context.semantics)
+        return partial(BindContext, self.catalog.tracking(None), nobody, self.virtual, [], env)
 
     @property
     def binds_definition(self) -> bool:

@@ -9,16 +9,23 @@ from __future__ import annotations
 from collections.abc import Hashable
 from functools import cached_property, partial
 from operator import is_
-from typing import NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
 from txndb.sql.bridge import yield_point
-from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
+from txndb.sql.catalog.columnar import columnar_option
+from txndb.sql.catalog.definitions import nodes_of
+from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, IndexDesc, NotNullDesc, TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of, storage_tables_of, table_of
 from txndb.sql.catalog.partition_bounds import PartitionBounds, bounds_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.statistics import StatisticsSource, TableStatistics
+
+_PLAIN_NODES: Final = frozenset(
+    {"column", "constant", "literal", "type", "list", "make array", "corrected"}
+    | {"boolean", "not", "is", "unary", "binary", "between", "in", "any"}
+)
 
 
 class Shape:
@@ -47,6 +54,12 @@ def _shape_key(table: TableDesc) -> Hashable:
             schema_id=0,
             name="",
             comment="",
+            columns=tuple(map(_bare_column, table.columns)),
+            checks=tuple(
+                (check.name, check.expression, check.enforced)
+                for check in table.checks
+                if not is_plain(table, check)
+            ),
             primary=_anonymous(table.primary),
             indexes=tuple(map(_anonymous, table.indexes)),
             foreign_keys=(),
@@ -60,14 +73,47 @@ def _shape_key(table: TableDesc) -> Hashable:
             owner_id=0,
             acl=None,
             policies=(),
+            row_security=False,
+            forces_row_security=False,
+            recorded=(),
+            reference_version=0,
             part_oids=(),
         ),
         bool(table.triggers),
+        columnar_option(table),
+    )
+
+
+def is_plain(table: TableDesc, check: CheckDesc) -> bool:
+    """Whether a check only compares columns and constants, as those do that a table gets before it is attached.
+
+    Binding it needs no session and tells nothing about the statement, so it is not part of the table's shape.
+    """
+    tree = check.expression.tree
+    if tree is None or check.expression.text or check.expression.used_ids:
+        return False
+    has_virtual_columns = any(column.is_computed_on_read for column in table.columns)
+    return not has_virtual_columns and all(node.kind in _PLAIN_NODES for node in nodes_of(tree))
+
+
+def _bare_column(column: ColumnDesc) -> ColumnDesc:
+    return replace(
+        column,
+        default=None,
+        missing=None,
+        sequence_id=0,
+        identity="",
+        comment="",
+        min_rowid=0,
+        local=True,
+        acl=(),
+        recorded=(),
+        not_null_constraint=NotNullDesc() if column.refuses_nulls else None,
     )
 
 
 def _anonymous(index: IndexDesc) -> IndexDesc:
-    return replace(index, id=0, name="", comment="", object_id=0, parent_id=0, centroids=())
+    return replace(index, id=0, name="", comment="", object_id=0, parent_id=0, recorded=(), centroids=())
 
 
 class Sizes(NamedTuple):

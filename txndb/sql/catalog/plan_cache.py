@@ -6,10 +6,11 @@ from the work of compiling, because measuring them would cost more than the plan
 
 from __future__ import annotations
 
+import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from typing import Any, Final
-from weakref import WeakValueDictionary
+from weakref import WeakSet, WeakValueDictionary, finalize, ref
 
 from txndb.memory.budget import MemoryBudget, MemoryKind
 
@@ -19,11 +20,19 @@ BUDGET_DIVISOR: Final = 8
 """Beyond that, the cache takes at most this part of the working memory."""
 PLAN_BYTES: Final = 8 * 1024
 STEP_BYTES: Final = 150
+SHAPE_BYTES: Final = 1024
+SHAPE_COLUMN_BYTES: Final = 150
+SWEPT_AT_ONCE: Final = 500
 
 
 def compiled_bytes(steps: int) -> int:
     """Estimate the size of a plan and its operators, from the steps that compiling took (`bridge.yield_point`)."""
     return PLAN_BYTES + steps * STEP_BYTES
+
+
+def shapes_bytes(shape_count: int, column_count: int) -> int:
+    """Estimate the size of the scans or writers that are bound or planned for the shapes of a hierarchy."""
+    return shape_count * (SHAPE_BYTES + column_count * SHAPE_COLUMN_BYTES)
 
 
 class Footprint:
@@ -57,6 +66,8 @@ class PlanCache:
         self.size_bytes = 0
         self.shared_keys: WeakValueDictionary[Hashable, Any] = WeakValueDictionary()
         """One object for each large value that is part of some keys, so that those can be compared by identity."""
+        self._held: WeakSet[object] = WeakSet()
+        self._held_bytes = 0
         self._memory = budget.open(MemoryKind.PLANS, None)
         self._entries: OrderedDict[Hashable, tuple[Any, Footprint]] = OrderedDict()
 
@@ -80,21 +91,44 @@ class PlanCache:
         self._entries[key] = entry, footprint
         self.add(footprint.bytes)
 
+    def hold(self, shared: object, size_bytes: int) -> None:
+        """Count an object that several plans refer to, once and for as long as it exists."""
+        if shared not in self._held:
+            self._held.add(shared)
+            finalize(shared, _release, ref(self), size_bytes).atexit = False
+            self.add_held(size_bytes)
+
+    def add_held(self, size_bytes: int) -> None:
+        self._held_bytes += size_bytes
+        self.add(size_bytes)
+
     def add(self, size_bytes: int) -> None:
         """Count more or less memory, and evict what no longer fits."""
         self.size_bytes += size_bytes
-        while size_bytes > 0 and self.size_bytes > self.bytes_max and len(self._entries) > 1:
+        # Evicting plans may not free what they hold, so they always keep half of the room.
+        bytes_max = max(self.bytes_max, self._held_bytes + self.bytes_max // 2)
+        while size_bytes > 0 and self.size_bytes > bytes_max and len(self._entries) > 1:
             self._remove(next(iter(self._entries)))
         self._memory.pin(max(0, self.size_bytes - BASE_BYTES), may_refuse=False)
 
-    def remove_if(self, is_useless: Callable[[Any], bool]) -> None:
-        for key in [key for key, (entry, _) in self._entries.items() if is_useless(entry)]:
-            self._remove(key)
+    async def remove_if(self, is_useless: Callable[[Any], bool]) -> None:
+        """Remove some entries. Other tasks run meanwhile."""
+        for count, key in enumerate(list(self._entries), 1):
+            if (found := self._entries.get(key)) is not None and is_useless(found[0]):
+                self._remove(key)
+            if count % SWEPT_AT_ONCE == 0:
+                await asyncio.sleep(0)
 
     def clear(self) -> None:
         """Remove all entries."""
-        self.remove_if(lambda _: True)
+        for key in list(self._entries):
+            self._remove(key)
 
     def _remove(self, key: Hashable) -> None:
         if (found := self._entries.pop(key, None)) is not None:
             found[1].leave()
+
+
+def _release(reference: ref[PlanCache], size_bytes: int) -> None:
+    if (cache := reference()) is not None:
+        cache.add_held(-size_bytes)

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from txndb.sql.catalog.compat import older_spelling
 from txndb.sql.catalog.descriptors import (
@@ -247,14 +247,13 @@ class Catalog:
         found: _Computed | None = self.memo.last(key)
         return None if found is None else found.value
 
-    def keys_changed_since(self, stamp: object) -> list[LookupKey] | None:
+    def keys_changed_since(self, stamp: object) -> set[LookupKey] | None:
         """Return the keys whose entries may differ from those of the catalog with this stamp, or None if any may."""
-        keys: list[LookupKey] = []
-        for before, changed in self._recent:
-            keys += changed
-            if before is stamp:
-                return keys
-        return None
+        keys: Any = self.derived.get(stamp)
+        if keys is None and stamp in (stamps := [before for before, _ in self._recent]):
+            changes = self._recent[: stamps.index(stamp) + 1]
+            keys = self.derived[stamp] = set[LookupKey]().union(*(changed for _, changed in changes))
+        return cast(set[LookupKey] | None, keys)
 
     def note_inputs(self, keys: Iterable[LookupKey]) -> None:
         """Make the cached value that is being computed depend on these look-up keys.
@@ -671,7 +670,7 @@ class CacheInputs:
         """Tell whether the value is valid in a catalog, which may be older, newer or have uncommitted DDL."""
         if catalog.stamp is not self._stamp:
             entries = self._entries
-            changed = catalog.keys_changed_since(self._stamp)
+            changed = catalog.keys_changed_since(self._stamp) if len(entries) > 2 else None
             doubtful = entries if changed is None else entries.keys() & changed
             if any(catalog.entry(key) is not entries[key] for key in doubtful):
                 return False

@@ -11,7 +11,7 @@ import msgspec
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.scalar.functions import CATALOG_ROWS
 from txndb.sql.bridge import require_yield_points
-from txndb.sql.catalog.plan_cache import Footprint
+from txndb.sql.catalog.plan_cache import Footprint, shapes_bytes
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.build_scans import ScanBuilder
 from txndb.sql.executor.child_scans import ChildOperators
@@ -177,13 +177,17 @@ class Builder:
 
     def _append(self, node: ph.AppendRows) -> ops.Operator:
         children = self._child_operators(node)
+        self.footprint.add(shapes_bytes(len(node.child_scans.examples) + 2 * len(node.samples), node.width))
         before = self._locking
         for sample in node.samples:
             self._note_demands(sample)
         self._locking = min(self._locking, before + 1)  # All children together count as one locking scan.
         pruning = node.pruning
         values = row_tuple(self.gen(), pruning.values if pruning else ())
-        return Append(node.table_ids, children, pruning, values, node.reverse)
+        batch = (
+            None if node.batch is None else (node.batch, self.param_count + node.batch.index - OUTER_PARAM)
+        )
+        return Append(node.table_ids, children, pruning, values, node.reverse, batch)
 
     def _child_operators(self, node: ph.AppendRows) -> Callable[[int, ExecContext], Awaitable[ops.Operator]]:
         return ChildOperators(node, self.param_count, self.effects, _build_child).of

@@ -10,7 +10,7 @@ from collections.abc import Collection, Hashable, Sequence
 from functools import partial
 from itertools import islice, takewhile
 from math import log2
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 from msgspec.structs import astuple, replace
@@ -29,7 +29,7 @@ from txndb.sql.optimizer.key_limits import with_child_key
 from txndb.sql.optimizer.partition_pruning import Pruning, partition_order
 from txndb.sql.optimizer.rules.fold_constants import fold
 from txndb.sql.optimizer.sorting import push_limit, sort_rows
-from txndb.sql.plan.expr import Const, Expr, columns_of, walk
+from txndb.sql.plan.expr import Const, Expr, Param, columns_of, walk
 from txndb.sql.plan.logical import ChildScans, Scan, SortItem
 from txndb.sql.plan.physical import AppendRows, FilterRows, Physical, ProjectRows
 from txndb.sql.types import EvalContext
@@ -38,6 +38,7 @@ from txndb.sql.types.core import TEXT, SqlType
 ESTIMATED_TABLES_MAX: Final = 3
 """Only this many samples keep their parameter-dependent estimates, because these are evaluated on every execution."""
 SAMPLE_STEPS: Final = 40
+DIVIDED_VALUES_MAX: Final = 16
 
 
 class ChildPlanner(msgspec.Struct, frozen=True, eq=False):
@@ -135,17 +136,12 @@ def plan_append(context: PlanContext, scan: Scan, wanted: Wanted) -> Physical:
     )
     order, reverse = _order(scan, wanted, samples)
     expected_keys = min((len(sample.ordering) for sample in samples), default=0)
-    array_sizes = context.estimator.array_sizes
+    array_sizes = _array_sizes(context, scan)
+    batch = _divisible_batch(pruning, array_sizes)
+    if batch is not None:
+        array_sizes = ((batch, max(1.0, array_sizes[0][1] / max(1, len(table_ids)))),)
     planner = ChildPlanner(
-        replace(scan, child_scans=None, levels=None),
-        wanted,
-        tuple(
-            (part, array_sizes[part]) for term in scan.filters for part in walk(term) if part in array_sizes
-        )
-        if array_sizes
-        else (),
-        order,
-        expected_keys,
+        replace(scan, child_scans=None, levels=None), wanted, array_sizes, order, expected_keys
     )
     samples = [planner.sorted(context, sample) for sample in samples]
     context.estimator.add_scan(scan, replace(context.statistics(scan.table), rows=sum(sizes.values())))
@@ -166,8 +162,25 @@ def plan_append(context: PlanContext, scan: Scan, wanted: Wanted) -> Physical:
         samples=tuple(samples),
         scanned_count=count,
         pruning=pruning,
+        batch=batch,
         reverse=reverse,
     )
+
+
+def _array_sizes(context: PlanContext, scan: Scan) -> tuple[tuple[Expr, float], ...]:
+    """Return each use of a batched join's keys in a scan's filters, with their expected number."""
+    sizes = context.estimator.array_sizes
+    parts = (part for condition in scan.filters for part in walk(condition)) if sizes else ()
+    return tuple((part, sizes[part]) for part in parts if isinstance(part, Param) and part in sizes)
+
+
+def _divisible_batch(pruning: Pruning | None, array_sizes: Sequence[tuple[Expr, float]]) -> Param | None:
+    """Return the only batch of keys in the filters, if it prunes and pruning is cheap enough to repeat for each key."""
+    if pruning is None or len(array_sizes) != 1 or len(pruning.values) > DIVIDED_VALUES_MAX:
+        return None
+    batch = cast(Param, array_sizes[0][0])
+    arrays = [value for value in pruning.values if value.type.element]
+    return batch if set(arrays) == {batch} else None
 
 
 def _sizes(context: PlanContext, children: ChildScans, table_ids: tuple[int, ...]) -> dict[int, float]:

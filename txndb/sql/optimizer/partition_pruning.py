@@ -7,6 +7,7 @@ understood here just prunes nothing.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
@@ -83,6 +84,19 @@ class Pruning:
         if len(tables.bounds) == 1:
             return remaining
         return [leaf for child in remaining for leaf in self.partitions(values, child)]
+
+    def divide(self, values: Sequence[Datum], batch: Expr) -> dict[int, list[Datum]]:
+        """Return for each partition the elements of `batch`, an array among the values, that its rows can match."""
+        parts = defaultdict(list)
+        narrowed = list(values)
+        positions = [at for at, value in enumerate(self.values) if value == batch]
+        for element in values[positions[0]]:
+            pause(_LOOKUP_STEPS)
+            for position in positions:
+                narrowed[position] = [element]
+            for table_id in self.partitions(narrowed):
+                parts[table_id].append(element)
+        return parts
 
     def _children(self, table_id: int, values: Sequence[Datum]) -> Sequence[int]:
         """Return the ids of the partitions of one table that may have matching rows, in order."""

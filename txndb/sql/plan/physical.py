@@ -19,7 +19,7 @@ from txndb.sql.catalog.virtual import SessionInfo, VirtualTable
 from txndb.sql.parse import ast
 from txndb.sql.parse.lists import RowList
 from txndb.sql.plan.cursor_locks import CursorLocks
-from txndb.sql.plan.expr import Aggregate, Col, Expr, WindowCall
+from txndb.sql.plan.expr import Aggregate, Col, Expr, Param, WindowCall
 from txndb.sql.plan.logical import (
     ApplyKind,
     ChildScans,
@@ -264,6 +264,9 @@ class PartitionPruning(Protocol):
     def partitions(self, values: Sequence[Datum]) -> Sequence[int]:
         """Return the ids of the leaf partitions to read, given the results of the expressions in `self.values`."""
 
+    def divide(self, values: Sequence[Datum], batch: Expr) -> dict[int, list[Datum]]:
+        """Return for each partition the elements of `batch`, an array among the values, that its rows can match."""
+
     def refuse_moved(self, values: Sequence[Datum]) -> None:
         """Raise 40001 if matching rows may be in a partition that has moved since the snapshot (rule S3)."""
 
@@ -299,6 +302,8 @@ class AppendRows(Physical, frozen=True, eq=False, kw_only=True):
     scanned_count: int
     """How many tables an execution is expected to read."""
     pruning: PartitionPruning | None = None
+    batch: Param | None = None
+    """The keys of a batched join, if they prune. Each table's scan then gets only those that it can have."""
     reverse: bool = False
     """Whether the tables are read from last to first."""
 

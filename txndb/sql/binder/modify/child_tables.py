@@ -24,9 +24,9 @@ from txndb.sql.binder.query.inheritance import (
     stored_row,
 )
 from txndb.sql.binder.scope import BindContext
-from txndb.sql.bridge import yield_point
+from txndb.sql.bridge import with_yield_points, yield_point
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, is_rowid
-from txndb.sql.catalog.hierarchy import Hierarchy, hierarchy
+from txndb.sql.catalog.hierarchy import Hierarchy, hierarchy, is_plain
 from txndb.sql.catalog.publications import use_publications
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.plan.expr import Col, Const, Expr, columns_of, transform
@@ -50,6 +50,7 @@ def bind_child_tables(st: BindContext, bound: BoundDml) -> InheritancePlan:
     """
     tables = hierarchy(st.catalog, bound.table)
     table = tables.root
+    st.hierarchies.add(tables)
     exprs = over_columns(st, bound.table, bound.columns)
     levels = levels_of(exprs, tables)
     assigned = [position for position, _ in bound.assignments]
@@ -60,29 +61,39 @@ def bind_child_tables(st: BindContext, bound: BoundDml) -> InheritancePlan:
     has_triggers = any(child.triggers for child in tables.examples.values())
     st.calls |= may_move or bound.conflict is not None or has_triggers
     st.relations.update(dict.fromkeys(tables.stored_ids))
-    adds_rows = bound.kind != StatementKind.DELETE
-    removes_rows = bound.kind != StatementKind.INSERT or bound.conflict is not None
-    st.catalog.cached(
-        ("written hierarchy", table.id, adds_rows, removes_rows),
-        partial(_look_up_related, table, adds_rows=adds_rows, removes_rows=removes_rows),
-    )
+    look_ups = [_use_publications]
+    if bound.kind != StatementKind.DELETE:
+        look_ups.append(_use_parents)
+    if bound.kind != StatementKind.INSERT or bound.conflict is not None:
+        look_ups.append(_use_children)
+    for look_up in look_ups:
+        st.catalog.cached((look_up, table.id), partial(look_up, table))
     return InheritancePlan(table, levels, partition_condition(exprs, table), _ChildTargets(st, bound, tables))
 
 
-def _look_up_related(table: TableDesc, catalog: Catalog, *, adds_rows: bool, removes_rows: bool) -> None:
-    """Look up the foreign keys and publications of all tables of a hierarchy, so that its writers depend on them."""
-    lookups = ForeignKeyLookups(catalog)
-    for child in hierarchy(catalog, table).stored.values():
-        yield_point(4)
-        if adds_rows:
-            lookups.use_parents(child)
-        if removes_rows:
-            lookups.use_children(child)
+def _stored_tables(table: TableDesc, catalog: Catalog) -> Iterator[TableDesc]:
+    return with_yield_points(hierarchy(catalog, table).stored.values(), 1)
+
+
+def _use_publications(table: TableDesc, catalog: Catalog) -> None:
+    for child in _stored_tables(table, catalog):
         use_publications(catalog, child.id)
 
 
+def _use_parents(table: TableDesc, catalog: Catalog) -> None:
+    lookups = ForeignKeyLookups(catalog)
+    for child in _stored_tables(table, catalog):
+        lookups.use_parents(child)
+
+
+def _use_children(table: TableDesc, catalog: Catalog) -> None:
+    lookups = ForeignKeyLookups(catalog)
+    for child in _stored_tables(table, catalog):
+        lookups.use_children(child)
+
+
 class _BoundShape(NamedTuple):
-    """The plan for the tables of one shape, without the checks and arbiters that name a table or its indexes."""
+    """The plan for the tables of one shape, without the checks and arbiters in which they differ."""
 
     plan: InsertPlan
     columns: tuple[Col, ...]
@@ -90,24 +101,29 @@ class _BoundShape(NamedTuple):
 
 
 class _ChildTargets:
-    """Makes the plan of any table from that of its shape, without binding anything."""
+    """Makes the plan of any table from that of its shape, in whichever session first writes to the table."""
 
     def __init__(self, st: BindContext, bound: BoundDml, tables: Hierarchy) -> None:
         self.table_ids = tables.stored_ids
         self._bound = bound
         self._tables = tables
         self._shapes = {shape: _bind_shape(st, bound, table) for shape, table in tables.examples.items()}
+        self._new_context = st.without_session()
 
     def plan(self, table_id: int, conflict: ConflictClause | None) -> InsertPlan:
+        st = self._new_context()
         table = self._tables.stored[table_id]
         plan, columns, ancestors = self._shapes[self._tables.shapes[table_id]]
-        checks = [*_policy_checks(self._bound, table, columns), *plan.checks]
+        checks = [*_policy_checks(self._bound, table, columns), *_own_checks(st, table, columns, plan.checks)]
         if ancestors:
             checks.append((PARTITION_CHECK, routes_to(table_id, list(self._own(table, ancestors)))))
         if conflict is not None:
             own = [index.id for index in table.all_indexes if self._is_part(table, index, conflict.arbiters)]
             conflict = ConflictClause(NO_INDEX if conflict.arbiters == NO_INDEX else tuple(own), False)
-        return replace(plan, table=table, checks=tuple(checks), conflict=conflict)
+        cells = list(plan.from_root)
+        for column in filter(is_rowid, table.columns):
+            cells[column.position] = default_of(st, column)
+        return replace(plan, table=table, checks=tuple(checks), conflict=conflict, from_root=tuple(cells))
 
     def _own(self, table: TableDesc, ancestors: list[AncestorKey]) -> Iterator[AncestorKey]:
         """Yield the keys of a table's ancestors, given those of another table of its shape."""
@@ -128,6 +144,17 @@ class _ChildTargets:
         return above is not None and (above.id in wanted_ids or self._is_part(parent, above, wanted_ids))
 
 
+def _own_checks(
+    st: BindContext, table: TableDesc, cols: tuple[Col, ...], of_shape: Sequence[tuple[str, Expr]]
+) -> Sequence[tuple[str, Expr]]:
+    """Return the checks of a table's shape together with its plain ones, in the order of their names."""
+    plain = tuple(check for check in table.checks if is_plain(table, check))
+    if not plain:
+        return of_shape
+    own = DmlBinder(st).checks(replace(table, checks=plain, bound=None), cols)
+    return sorted((*of_shape, *own), key=lambda check: check[0])
+
+
 def _bind_shape(st: BindContext, bound: BoundDml, table: TableDesc) -> _BoundShape:
     yield_point(len(table.columns))
     binder = DmlBinder(st)
@@ -139,11 +166,12 @@ def _bind_shape(st: BindContext, bound: BoundDml, table: TableDesc) -> _BoundSha
             cells[column.position] = default_of(st, column)
         elif not column.hidden and column.name in given:
             cells[column.position] = given[column.name]
+    checks = tuple(check for check in table.checks if not is_plain(table, check))
     plan = InsertPlan(
         table=table,
         source=ConstantRows(layout={}, width=len(cells), exprs=()),
         layout={col.id: c.position for c, col in zip(table.columns, cols, strict=True)},
-        checks=binder.checks(replace(table, bound=None), cols),
+        checks=binder.checks(replace(table, checks=checks, bound=None), cols),
         generated=binder.generated(table, cols),
         from_root=tuple(cells),
     )

@@ -288,6 +288,7 @@ def named_scan(st: BindContext, table: TableDesc, alias: str, *, only: bool) -> 
         return make_scan(st, table, alias)
     scan = make_scan(st, expand_inheritance(table), alias)
     tables = hierarchy(st.catalog, table)
+    st.hierarchies.add(tables)
     if only:
         return Scan(scan.columns, scan.table, alias, child_scans=ChildScans(tables, (), {}, {}))
     levels = levels_of(over_columns(st, scan.table, scan.columns), tables) if table.strategy else None

@@ -14,6 +14,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import TableDesc, table_fields
 from txndb.sql.catalog.inheritance import positions_in, reshaper, visible_columns
 from txndb.sql.catalog.partition_bounds import key_types
+from txndb.sql.catalog.plan_cache import shapes_bytes
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.child_scans import COMPILE_ROWS
 from txndb.sql.executor.codegen import Codegen, Row, batch_project, row_condition, row_tuple
@@ -70,6 +71,7 @@ class TupleRouter:
         self._layout = plan.layout
         self._width = plan.table.next_position
         self.table = self._plan.table
+        builder.footprint.add(shapes_bytes(2 * len(self._plan.levels.hierarchy.examples), self._width))
         self._children: dict[int, ChildRelation] = {}
         self._in_bounds = row_condition(Codegen(plan.layout, builder.param_count), (self._plan.condition,))
         self._keys = {

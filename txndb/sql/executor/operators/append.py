@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from functools import partial
+from itertools import repeat
 
-from txndb.sql.bridge import bridged
+from txndb.sql.bridge import bridged, interruptible
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows, with_batch
 from txndb.sql.large_values import paced_call
+from txndb.sql.plan.expr import Expr
 from txndb.sql.plan.physical import PartitionPruning
 
 
@@ -20,25 +23,35 @@ class Append(Operator):
     pruning: PartitionPruning | None
     values: Callable[..., Row]
     reverse: bool
+    batch: tuple[Expr, int] | None
+    """The keys of a batched join with their slot among the parameters, if they are divided among the tables."""
 
-    async def _chosen_ids(self, x: ExecContext) -> Iterable[int]:
+    async def _scans(self, x: ExecContext) -> Iterable[tuple[int, ExecContext]]:
+        """Return the id of each table to read, with the context for its scan."""
         table_ids = self.table_ids
+        parts = None
         if self.pruning is not None:
             values = await x.call(self.values, ())
             await paced_call(self.pruning.refuse_moved, values)
             table_ids = await paced_call(self.pruning.partitions, values)
-        return reversed(table_ids) if self.reverse else table_ids
+            if self.batch is not None and len(table_ids) > 1:
+                parts = await interruptible(partial(self.pruning.divide, values, self.batch[0]))
+        in_order = reversed(table_ids) if self.reverse else table_ids
+        if parts is None or self.batch is None:
+            return zip(in_order, repeat(x))
+        slots = self.batch[1:]
+        return ((one, x.with_outer(slots, (parts[one],))) for one in in_order if one in parts)
 
     async def collect(self, x: ExecContext) -> Rows:
         rows: Rows = []
-        for table_id in await self._chosen_ids(x):
-            more = await (await self.child(table_id, x)).collect(x)
+        for table_id, inner in await self._scans(x):
+            more = await (await self.child(table_id, inner)).collect(inner)
             rows = with_batch(x, rows, more) if rows else more
         return rows
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        for table_id in await self._chosen_ids(x):
-            async for batch in (await self.child(table_id, x)).batches(x):
+        for table_id, inner in await self._scans(x):
+            async for batch in (await self.child(table_id, inner)).batches(inner):
                 yield batch
 
 

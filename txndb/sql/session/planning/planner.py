@@ -39,6 +39,8 @@ CHARACTER_BYTES: Final = 60
 KEY_BYTES: Final = 50
 """The size of a look-up key or a table id in a plan's sets."""
 TEXT_ENTRY_BYTES: Final = 300
+HIERARCHY_TABLE_BYTES: Final = 1200
+"""What a version of a hierarchy keeps for each table, with its bounds and look-ups."""
 
 
 def check_same_columns(
@@ -304,6 +306,8 @@ class Planner:
         )
         table_count = len(plan.relations) + len(plan.scanned_tables or ())
         executable.footprint.add(KEY_BYTES * (len(uses) + len(executable.inputs) + table_count))
+        for tables in bind_context.hierarchies:
+            self._services.plans.hold(tables, HIERARCHY_TABLE_BYTES * len(tables.tables))
         return executable
 
     def cache_plan(self, source: Source, executable: Executable) -> None:

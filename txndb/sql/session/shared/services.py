@@ -274,11 +274,14 @@ class SqlServices:
                 break
         return self.host.node % PROCESS_ID_NODES * (PROCESSES_MAX + 1) + self.last_session
 
-    def forget_dropped(self, catalog: Catalog) -> None:
-        """Forget the plans that DDL has outdated, and what is known of dropped tables and databases."""
-        self.plans.remove_if(
+    async def forget_outdated_plans(self, catalog: Catalog) -> None:
+        """Forget the plans that are not valid in this catalog."""
+        await self.plans.remove_if(
             lambda plan: not isinstance(plan, bool) and not plan.inputs.unchanged_in(catalog)
         )
+
+    def forget_dropped(self, catalog: Catalog) -> None:
+        """Forget what is known of dropped tables and databases."""
         self.references.forget_dropped(catalog.descriptors)
         database_ids = {database.id for database in catalog.tracking(None).databases()}
         self.swept &= database_ids
