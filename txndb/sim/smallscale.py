@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
+from txndb.cluster.catalogleases import users
 from txndb.cluster.columnar import copies, copy, stages, tasks
 from txndb.cluster.feed import rounds, walsender
 from txndb.cluster.members import failure_detector
@@ -58,6 +59,7 @@ SMALL: Final = (
     Variant(garbage, "GARBAGE_CHUNK_KEYS", 2),
     Variant(concurrent_index, "STEP_ROWS", 2),
     Variant(changes, "PAGE_CHANGES_MAX", 2),
+    Variant(users, "KEYS_PER_TURN", 8),
     Variant(recent_changes, "KEYS_MAX", 4),
     Variant(extents, "LISTED_BYTES_MAX", 2_000),
     Variant(extents, "EXTENT_BYTES", 1_000),

@@ -7,6 +7,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from tests.support.breadth import first_seeds_in_gate
 from tests.support.sql.harness import Database, outcome, run_async
 from tests.support.sql.two_sessions import clients
 from txndb.sql import bridge
@@ -73,7 +74,7 @@ async def history_of(seed):
     return history
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(3)))
 def test_random_ddl_has_the_results_of_visiting_every_partition(seed, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(bridge, "STATEMENT_TURN_STEPS", 1)

@@ -213,7 +213,9 @@ def test_log_keeps_pending_ingests_through_truncations_and_a_restart(no_garbage_
     assert_everywhere(world, FEW)
 
 
-def test_load_that_is_given_up_is_stored_after_a_while_even_across_a_restart(monkeypatch, no_garbage_collection):
+def test_load_that_is_given_up_is_stored_after_a_while_even_across_a_restart(
+    monkeypatch, no_garbage_collection
+):
     monkeypatch.setattr(ingest_writer, "WAIT_S_MAX", 4)
     world = PlaceWorld()
     ingest(world, FEW)

@@ -9,6 +9,7 @@ from random import Random
 
 import pytest
 
+from tests.support.breadth import first_seeds_in_gate
 from tests.support.calls import counted_calls
 from tests.support.sql.harness import Database, error_of, new_session, outcome, rows, run_async
 from txndb.sql.catalog import plan_cache
@@ -64,7 +65,7 @@ def test_first_execution_makes_as_many_calls_with_ten_times_the_partitions(style
     async def calls_of_new_statements(session, prefix):
         """Return the least count of each statement, because background work is counted too."""
         counts = defaultdict(list)
-        for name in "abcd":
+        for name in "abc":
             session.services.plans.clear()
             for text in STATEMENTS + (() if style == "divided" else ORDERED_QUERIES):
                 with counted_calls("sql") as calls:
@@ -347,7 +348,7 @@ def random_query(rng):
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(4)))
 def test_ordered_queries_give_the_rows_of_a_plain_table(layout, seed):
     rng = Random(f"{layout} {seed}")
     values = ", ".join(

@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.sql.system.random_ddl import SETUP, random_statement
+from tests.support.breadth import first_seeds_in_gate
 from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.memory.budget import MemoryKind
 from txndb.releases.versions import Since
@@ -55,7 +56,7 @@ async def context_of(session):
         return replace(context, catalog=context.catalog.tracking(None))
 
 
-@pytest.mark.parametrize("seed", [0, 1])
+@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(4)))
 def test_cached_rows_equal_those_built_from_scratch(seed):
     chance = random.Random(seed)
 

@@ -117,7 +117,7 @@ class LeaseTable:
 
     # -- ending leases for some objects --------------------------------------------------------------------
 
-    def close_objects(self, number: int, objects: frozenset[LookupKey]) -> None:
+    def close_objects(self, number: int, objects: Collection[LookupKey]) -> None:
         """Admit no new users of these objects under the leases up to `number`."""
         closed = ObjectEnd(number, TIMESTAMP_MAX)
         _change_all(
@@ -125,7 +125,7 @@ class LeaseTable:
         )
         self._cap_objects(number, objects, TIMESTAMP_MAX)
 
-    def end_objects(self, number: int, objects: frozenset[LookupKey], used_ts: Timestamp) -> None:
+    def end_objects(self, number: int, objects: Collection[LookupKey], used_ts: Timestamp) -> None:
         """Make the objects unusable after `used_ts` under the leases up to `number`.
 
         Call this after `close_objects`, once the last transaction that used them has ended.
@@ -140,7 +140,7 @@ class LeaseTable:
         )
         self._cap_objects(number, objects, used_ts)
 
-    def _cap_objects(self, number: int, objects: frozenset[LookupKey], at: Timestamp) -> None:
+    def _cap_objects(self, number: int, objects: Collection[LookupKey], at: Timestamp) -> None:
         for lease in self.leases(number):
             _change_all(lease.ended, objects, TIMESTAMP_MAX, partial(min, at))
 

@@ -7,7 +7,7 @@ too, and must not wait for itself.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping
 from enum import Enum, auto
 from typing import Final
 
@@ -26,6 +26,7 @@ from txndb.txn.coordinator import Transaction
 from txndb.txn.locks import yielding
 
 USERS_POLL_S: Final = 0.002
+KEYS_PER_TURN = 20_000
 BLOCKED_DDL_MAX: Final = 64
 """A transaction remembers about this many DDL transactions that have waited for it, to find deadlocks with them."""
 CHECK_TURNS: Final = 50
@@ -111,10 +112,14 @@ class Users:
                 if user.age is not None and user.uses(objects)
             }
 
-        self._table.close_objects(number, objects)
+        async for some in _in_turns(objects):
+            self._table.close_objects(number, some)
         await self._resolve_conflicts(find_conflicts, age, local_ddl)
-        used_ts = self._latest_use.upper_bound(is_private=is_private)
-        self._table.end_objects(number, objects, used_ts)
+        used_ts = Timestamp(0)
+        async for some in _in_turns(objects):
+            # Snapshots may use an object until it has ended, so the bound is taken anew after each pause.
+            used_ts = max(used_ts, self._latest_use.upper_bound(is_private=is_private))
+            self._table.end_objects(number, some, used_ts)
         return used_ts
 
     async def drain_leases(
@@ -225,3 +230,12 @@ def _written_table_ids(attempt: Attempt) -> Iterator[int]:
         table_id, _, length = prefix
         yield table_id
         start = prefix_end(key[:length])
+
+
+async def _in_turns(objects: frozenset[LookupKey]) -> AsyncIterator[Collection[LookupKey]]:
+    """Yield the keys in at least one piece, and let other tasks run between the pieces."""
+    keys = list(objects)
+    for start in range(0, len(keys) or 1, KEYS_PER_TURN):
+        if start:
+            await asyncio.sleep(0)
+        yield keys[start : start + KEYS_PER_TURN]
