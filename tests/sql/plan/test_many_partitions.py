@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from tests.support.breadth import first_seeds_in_gate
+from tests.support.breadth import first_seeds_in_gate, only_in_gate
 from tests.support.calls import counted_calls
 from tests.support.sql.harness import Database, error_of, new_session, outcome, rows, run_async
 from txndb.sql.catalog import plan_cache
@@ -38,6 +38,7 @@ ORDERED_QUERIES = (
     "SELECT * FROM orders AS {name} ORDER BY day LIMIT 1",
     "SELECT min(day) FROM orders AS {name}",
 )
+STYLES = ("plain", "divided", "attached")
 
 
 async def run_script(session, text):
@@ -60,7 +61,9 @@ async def add_days(session, days, tables=("orders", "lines"), style="plain"):
             await run_script(session, text)
 
 
-@pytest.mark.parametrize("style", ["plain", "divided", "attached"])
+@pytest.mark.parametrize(
+    "style", only_in_gate(["attached"], STYLES, reason="The gate counts one way to make partitions.")
+)
 def test_first_execution_makes_as_many_calls_with_ten_times_the_partitions(style):
     async def calls_of_new_statements(session, prefix):
         """Return the least count of each statement, because background work is counted too."""
