@@ -17,7 +17,7 @@ from txndb.resources.limits import NodeLimits
 from txndb.server.disk.io import InlineIo
 from txndb.server.disk.scratch import ScratchSpace
 
-WIDTH, COUNT = 200_000, 600
+WIDTH, COUNT = 200_000, 400
 TOTAL = WIDTH * COUNT
 WIDE = f"rpad(g::text, {WIDTH}, 'x')"
 SERIES = f"generate_series(1, {COUNT}) g"

@@ -350,7 +350,12 @@ def random_query(rng):
     )
 
 
-@pytest.mark.parametrize("layout", LAYOUTS)
+@pytest.mark.parametrize(
+    "layout",
+    only_in_gate(
+        LAYOUTS.keys() - {"range"}, LAYOUTS, reason="The other layouts contain plain range partitions."
+    ),
+)
 @pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(4)))
 def test_ordered_queries_give_the_rows_of_a_plain_table(layout, seed):
     rng = Random(f"{layout} {seed}")

@@ -211,7 +211,7 @@ def _intersection_test(tests: Sequence[Test]) -> Test:
 def _disjunction_test(tests: Sequence[Test | None]) -> Test | None:
     if not all(tests):
         return None
-    return lambda bounds, values: {found for test in paced(tests) if test for found in test(bounds, values)}
+    return lambda bounds, values: {index for test in paced(tests) if test for index in test(bounds, values)}
 
 
 def _key_comparisons(key: Expr, condition: Expr) -> Iterator[tuple[str, Expr]]:
