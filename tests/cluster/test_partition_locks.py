@@ -8,7 +8,8 @@ from tests.support.cluster.clients import OK, POSTGRES_18, WAITS, Client
 from tests.support.cluster.lease_world import dispose_worlds, leased
 from txndb.encoding.keys import table_prefix
 from txndb.releases.versions import Since
-from txndb.sql.executor.constraints import foreign_keys, referenced_partition
+from txndb.sql.executor import partition_locks
+from txndb.sql.executor.constraints import foreign_keys
 from txndb.sql.executor.operators import locking_scan
 from txndb.txn.api import existence_key_of
 
@@ -47,7 +48,7 @@ def world_with(key):
 
 def use_protocols(monkeypatch, protocols):
     """Make each node lock as an "old" release does, as a new one does "during" an upgrade, or as it does "after"."""
-    existence_keys_for = referenced_partition.existence_keys_for
+    existence_keys_for = partition_locks.existence_keys_for
 
     def locks_partitioned_table(txn):
         return protocols[txn.attempt.meta.gateway] != "after"
@@ -57,7 +58,7 @@ def use_protocols(monkeypatch, protocols):
             return list(map(existence_key_of, places))
         return existence_keys_for(places, txn)
 
-    for module in (referenced_partition, foreign_keys, locking_scan):
+    for module in (partition_locks, foreign_keys, locking_scan):
         monkeypatch.setattr(module, "locks_partitioned_table", locks_partitioned_table)
     monkeypatch.setattr(foreign_keys, "existence_keys_for", keys_for)
 

@@ -35,11 +35,10 @@ from txndb.sql.executor.constraints.periods import PERIOD_WORK, Periods, stored_
 from txndb.sql.executor.constraints.referenced_partition import (
     ReferencedPartitions,
     StoredKey,
-    existence_keys_for,
-    locks_partitioned_table,
 )
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Rows
+from txndb.sql.executor.partition_locks import existence_keys_for, locks_partitioned_table
 from txndb.sql.executor.table import IndexCodec, TableCodec, has_nulls, table_codec
 from txndb.sql.executor.writes.writer import PREFETCHED_ROWS_MAX, txn_of, value_text
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext

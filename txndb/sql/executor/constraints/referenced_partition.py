@@ -1,4 +1,4 @@
-"""Finds the partition that stores the row that a foreign key refers to, and the existence keys that protect the row.
+"""Finds the partition that stores the row that a foreign key refers to.
 
 A unique key of a partitioned table includes the partition key columns of every level, so the key's values alone
 identify the partition.
@@ -9,14 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import positions_in, reshaper, table_of, visible_columns
 from txndb.sql.catalog.partition_bounds import PartitionBounds, bounds_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.table import IndexCodec, TableCodec, table_codec
-from txndb.txn.api import Txn, existence_key_of
 
 
 class StoredKey(NamedTuple):
@@ -67,16 +65,3 @@ class ReferencedPartitions:
             reshape = reshaper(self._root, table)
             self._partitions[table.id] = Partition(codec, codec.index_codec(index.id), reshape)
         return self._partitions[table.id]
-
-
-def locks_partitioned_table(txn: Txn) -> bool:
-    """Whether a transaction must also lock a referenced key as if the partitioned table stored it (rule K15)."""
-    return txn.first_cluster_version < Since.PARTITION_LOCKS
-
-
-def existence_keys_for(places: dict[bytes, bytes], txn: Txn) -> list[bytes]:
-    """Return the existence keys that protect referenced keys. `places` maps those to the keys that are stored."""
-    keys = list(places.values())
-    if locks_partitioned_table(txn):
-        keys += [key for key, place in places.items() if key != place]
-    return list(map(existence_key_of, keys))

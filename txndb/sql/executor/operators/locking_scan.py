@@ -26,9 +26,9 @@ from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import parents_of, positions_in, reshaper
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Row
-from txndb.sql.executor.constraints.referenced_partition import locks_partitioned_table
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.partition_locks import locks_partitioned_table
 from txndb.sql.executor.read_committed import read_committed_view
 from txndb.sql.executor.table import IndexCodec, table_codec
 from txndb.sql.plan.physical import IndexScan
