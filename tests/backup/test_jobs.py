@@ -204,6 +204,7 @@ def test_restore_that_lost_its_job_claim_does_not_overwrite_rows(canaries, monke
     assert outcome(world, job_id) == ("succeeded", 2)
     world.resume(2)
     assert len(world.finish(task).rows) == 2
+    world.loop.run_until_us(world.loop.now_us + 10_000_000)  # The late rows are stored in the background.
     assert (values(world) == [(2, ROWS)]) == (not canaries)
 
 

@@ -114,9 +114,9 @@ def test_spilling_preserves_rows_and_their_order(sql: str) -> None:
 @pytest.mark.parametrize(
     ("made", "read", "code"),
     [
-        ("1 / (500 - g)", "1", "22012"),
-        ("1", "1 / (500 - g)", "22012"),
-        ("nextval('q')", "1 / (500 - g)", "22012"),
+        ("1 / (333 - g)", "1", "22012"),
+        ("1", "1 / (333 - g)", "22012"),
+        ("nextval('q')", "1 / (333 - g)", "22012"),
     ],
 )
 @pytest.mark.parametrize("form", ["SELECT {} FROM c", "SELECT sum({}) FROM c"])

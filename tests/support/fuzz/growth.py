@@ -9,6 +9,8 @@ import time
 from collections.abc import Callable
 from typing import NamedTuple
 
+from tests.support import timing
+
 REPEATS = 1500
 GROWTH = 8
 RATIO_MAX = 3 * GROWTH
@@ -16,7 +18,8 @@ RATIO_MAX = 3 * GROWTH
 
 The ratio is about 8 for a linear algorithm, and about 64 for a quadratic one.
 """
-NEGLIGIBLE_S = 0.001
+NEGLIGIBLE_S = min(0.001, timing.duration_s(20_000))
+"""A shorter time is not examined. It follows a fast machine, on which quadratic work would otherwise stay below it."""
 SHORT_S_MAX = 0.125
 """If the shorter input takes longer than this, both inputs are shortened, so that the measurement ends soon."""
 
