@@ -16,11 +16,12 @@ from contextlib import suppress
 from functools import cache, partial
 from typing import Final, Protocol
 
+from txndb.client.caller import EmbeddedCaller
 from txndb.client.errors import InterfaceError, from_node, lost
 from txndb.client.handover import HandedRows
 from txndb.client.target import Target
 from txndb.client.transport import Transport
-from txndb.client.waiting import Waiter
+from txndb.client.waiting import BLOCKING, Waiter
 from txndb.client.wire import Wire
 from txndb.errors import TxndbError
 from txndb.errors.sqlstate import SqlState
@@ -103,6 +104,16 @@ class _SharedNode:
         self.path = target.path
         self.memory = target.memory
         self.users = 0
+
+    def connect(self, caller: EmbeddedCaller, handed: deque[HandedRows]) -> socket.socket:
+        """Open a connection whose session knows its caller. `handed` receives the rows that bypass the socket."""
+        from txndb.sql.session.monitoring.callers import CONNECTING_CALLER
+
+        token = CONNECTING_CALLER.set(caller)
+        try:
+            return self.node.connect(lambda rows, encode: handed.append(HandedRows(rows, encode)))
+        finally:
+            CONNECTING_CALLER.reset(token)
 
 
 class _Use:
@@ -222,16 +233,15 @@ class EmbeddedDialer:
         """Log in to the node."""
         use = self._current_use()
         handed: deque[HandedRows] = deque()
-        connect = partial(
-            use.shared.node.connect, lambda rows, encode: handed.append(HandedRows(rows, encode))
-        )
+        caller = EmbeddedCaller(is_async=waiter is not BLOCKING)
         try:
-            sock = await waiter.call(connect, socket.socket.close)
+            sock = await waiter.call(partial(use.shared.connect, caller, handed), socket.socket.close)
         except TxndbError as error:
             raise from_node(error) from error
         use.sockets = [*(earlier for earlier in use.sockets if earlier.fileno() >= 0), sock]
         wire = Wire(sock, lambda: Transport(self._current_use().shared.node.connect()), waiter, local=True)
         wire.handed = handed
+        wire.caller = caller
         await wire.start(
             self._target.user, self._target.password, {"database": self._target.database, **settings}
         )

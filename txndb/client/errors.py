@@ -13,14 +13,17 @@ from txndb.errors.sqlstate import SqlState
 
 
 class ConnectionWarning(UserWarning):
-    """The category of Python warnings about a connection setting that has no effect."""
+    """The category of Python warnings about a use of the driver that probably does not do what was meant."""
+
+
+_BETWEEN_PROGRAM_AND_SERVER: Final = ("txndb.client.", "txndb.aio.", "txndb.sqlalchemy.", "sqlalchemy.")
 
 
 def warn(message: str) -> None:
     """Issue a `ConnectionWarning` at the line of the program that has called the driver."""
     frame = sys._getframe()
     level = 1
-    while frame.f_back and frame.f_globals.get("__name__", "").startswith(("txndb.client.", "txndb.aio.")):
+    while frame.f_back and frame.f_globals.get("__name__", "").startswith(_BETWEEN_PROGRAM_AND_SERVER):
         frame = frame.f_back
         level += 1
     warnings.warn(message, ConnectionWarning, stacklevel=level)

@@ -3,9 +3,10 @@
 `Wire` handles protocol messages, and knows nothing of cursors or transactions. Invariants:
 1. When `roundtrip` returns, or raises a non-fatal error from the server, ReadyForQuery has been read and the next
    request can be sent. After a FATAL error, an I/O error or an unexpected exception, the connection is closed for good.
-2. If the wait for a response is interrupted (by Ctrl-C or by cancelling the task), the running statement is cancelled
-   and its remaining responses are read before the interrupt is re-raised. So the client stays in sync with the server.
-   If that fails, or if a request was interrupted while being sent, the connection is closed.
+2. If the wait for a response is interrupted (by Ctrl-C, by cancelling the task, or by a warning that the program treats
+   as an error), the running statement is cancelled and its remaining responses are read before the interrupt is
+   re-raised. So the client stays in sync with the server. If that fails, or if a request was interrupted while being
+   sent, the connection is closed.
 3. With a `Watchdog`, every wait checks the node after each `silence.LOOK_S` without input, and so does the next
    transaction after a timeout. If the watchdog finds a reason to leave, the connection counts as lost.
 """
@@ -20,9 +21,17 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from txndb.client.errors import Error, InterfaceError, InternalError, ProgrammingError, from_fields, lost
+from txndb.client.errors import (
+    ConnectionWarning,
+    Error,
+    InterfaceError,
+    InternalError,
+    ProgrammingError,
+    from_fields,
+    lost,
+)
 from txndb.client.passwords import Login
 from txndb.client.transport import Transport
 from txndb.client.waiting import BLOCKING, Waiter
@@ -33,6 +42,9 @@ from txndb.host.platform import READABLE, WRITABLE, poll, receive_now, send_now
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 from txndb.tls.tunnel import Tunnel, reason_of
+
+if TYPE_CHECKING:
+    from txndb.client.caller import EmbeddedCaller
 
 RECEIVE_BYTES: Final = 256 * 1024
 CANCEL_TIMEOUT_S: Final = 10.0
@@ -99,6 +111,7 @@ class Wire:
         tunnel: Tunnel | None = None,
     ) -> None:
         self._waiter = waiter
+        self._interrupts: tuple[type[BaseException], ...] = (*waiter.interrupts, ConnectionWarning)
         self._sock: socket.socket | None = sock
         self._transport = Transport(sock, tunnel)
         self._dial = dial
@@ -115,6 +128,8 @@ class Wire:
         """The rows of results that an embedded node has passed in memory instead of through the socket. Each
         `HANDED_OVER` message from the node assigns the oldest entry to the result that is being read.
         """
+        self.caller: EmbeddedCaller | None = None
+        """Tells an embedded node which thread or task uses the connection."""
         self._key = (0, 0)
         self._copying: _ResultReader | None = None
         """The reader of the COPY … TO STDOUT in progress, if any. Other requests are refused meanwhile, because they
@@ -251,6 +266,8 @@ class Wire:
     async def _send(self, data: bytes) -> None:
         if self._sock is None:
             raise lost("the connection is closed", SqlState.CONNECTION_DOES_NOT_EXIST)
+        if self.caller is not None:
+            self.caller.record()
         try:
             await self._send_and_read(self._sock, data)
         except OSError as error:
@@ -272,6 +289,8 @@ class Wire:
             events = await self._ready(sock, READABLE | WRITABLE)
             if events & ~WRITABLE:
                 self._read_more(sock)
+                if self.caller is not None:  # A blocked statement does not take the rest of the data.
+                    self.caller.issue_warnings()
 
     async def _ready(self, sock: socket.socket, events: int, timeout_s: float | None = None) -> int:
         """Wait like `Waiter.ready`. Without a timeout, wait for as long as the server's machine is reachable."""
@@ -380,6 +399,8 @@ class Wire:
             self.parameters[message.name] = message.value
         elif isinstance(message, backend.NoticeResponse):
             self.notices.append(message.fields)
+            if self.caller is not None:
+                self.caller.issue_warnings()
         elif isinstance(message, backend.NotificationResponse):
             self.notifications.append(message)
         elif isinstance(message, backend.BackendKeyData):
@@ -418,7 +439,7 @@ class Wire:
             if data:
                 await self._send(data)
             await reader.run()
-        except self._waiter.interrupts:
+        except self._interrupts:
             await self._cancel_and_drain(reader, ready)
             raise
         except Error:

@@ -21,7 +21,7 @@ from txndb.memory.shortage import Owner
 from txndb.ranges.lockitems import EXCLUSIVE
 from txndb.ranges.locks import LockTable
 from txndb.sql.catalog.activity import ClusterActivity, MemoryUse, RowLocks
-from txndb.sql.session.monitoring import wait_notices
+from txndb.sql.session.monitoring import own_thread, wait_notices
 from txndb.sql.session.shared.registry import Sessions
 from txndb.txn.gather import gather
 
@@ -137,6 +137,10 @@ class ActivityCollector:
         if waits := wait_notices.unexplained_waits(self._sessions):
             self._node.spawn(
                 wait_notices.watch(self._sessions, waits, self._node.env.time.wall_us), "lock waits"
+            )
+        if suspects := own_thread.suspect_waits(self._sessions):
+            self._node.spawn(
+                own_thread.watch(self._sessions, suspects, self._node.env.time.wall_us), "own thread"
             )
 
 

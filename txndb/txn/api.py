@@ -478,6 +478,9 @@ class Txn(ReadView, Protocol):
         the transaction never yields.
         """
 
+    def yield_now(self) -> None:
+        """Release the locks and continue as a snapshot, if `allow_yield` permits that."""
+
     def forbid_yield(self) -> None:
         """Keep the locks from now on, in order to write or to lock. Raise `RetryError` if it is too late for that."""
 

@@ -246,6 +246,9 @@ class Transaction:
         if self._gateway.version_in_use >= Since.READERS_YIELD:
             self.attempt.yielding.allow(lease, after_us)
 
+    def yield_now(self) -> None:
+        yielding.try_yield(self._gateway, self.attempt)
+
     def forbid_yield(self) -> None:
         attempt = self.attempt
         if attempt.yielding.read_ts:

@@ -45,6 +45,7 @@ from txndb.sql.session.context import SessionContext
 from txndb.sql.session.ending import end_statement
 from txndb.sql.session.guard import Guard
 from txndb.sql.session.monitoring.backend_status import BackendStatus
+from txndb.sql.session.monitoring.callers import CONNECTING_CALLER
 from txndb.sql.session.parameters import FunctionParameters
 from txndb.sql.session.planning.asof import time_parameter_types
 from txndb.sql.session.planning.planner import Planner, check_same_columns, columns_of, single_statement
@@ -225,6 +226,7 @@ class Session:
         self.backend_status.send_notice = send_notice
         self.context.info.connection = connection
         self.backend_status.on_end = on_end
+        self.backend_status.caller = CONNECTING_CALLER.get()
 
     def enable_streaming(self) -> None:
         """Allow results to be streamed. The caller must then read `Result.rest`, the stream of remaining rows, to its

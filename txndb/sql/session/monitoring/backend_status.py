@@ -10,6 +10,7 @@ from txndb.errors import SessionTimeoutError, TxndbError
 from txndb.errors.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind
 from txndb.memory.shortage import SCRATCH, Owner, Readiness
+from txndb.ranges.api import YieldPolicy
 from txndb.resources.scheduler import Tenant
 from txndb.sql.catalog.activity import SessionState
 from txndb.sql.catalog.snapshot import Catalog
@@ -17,6 +18,7 @@ from txndb.sql.session.api import Notice
 from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.configuration.settings import MESSAGE_LEVELS
 from txndb.sql.session.guard import Guard
+from txndb.sql.session.monitoring.callers import Caller
 from txndb.sql.session.monitoring.wait_notices import NOTICE_AFTER_US
 from txndb.sql.session.shared.redaction import for_log
 from txndb.sql.session.shared.registry import PatientWait, PendingWait
@@ -51,6 +53,11 @@ class BackendStatus:
         """Called to notify the connection that this session has been terminated, and why."""
         self.send_notice: Callable[[Notice], None] | None = None
         """Sends a notice to the client at once. Only a session with a connection has this."""
+        self.caller: Caller | None = None
+        """The program's thread or task that uses the session. Only a connection to an embedded node has one."""
+        self._warned_us = 0
+        self._warnings: list[str] = []
+        """The warnings that the caller has had about the statement that began at `_warned_us`."""
         self.is_walsender = False
         self.slot_snapshots: dict[str, int] = {}
         """The snapshot that CREATE_REPLICATION_SLOT has exported, until the next replication command."""
@@ -195,6 +202,9 @@ class BackendStatus:
         began_us = self._guard.began_us
         if not self._guard.runs or began_us == self._explained_us or self.send_notice is None:
             return None
+        return self._lock_wait(began_us)
+
+    def _lock_wait(self, began_us: int) -> PendingWait | None:
         if self._context.locks.wanted is not None:
             return PendingWait(began_us)
         block = self._open_block()
@@ -220,6 +230,52 @@ class BackendStatus:
         min_level = MESSAGE_LEVELS[self._context.settings.get("client_min_messages")]
         if self.send_notice is not None and min_level <= MESSAGE_LEVELS["notice"]:
             self.send_notice(notice)
+
+    def unlimited_wait(self) -> PendingWait | None:
+        """Return the wait of a statement that may be blocked by another session, unless the session has a timeout."""
+        timeouts = self._context.timeouts
+        guard = self._guard
+        if not guard.runs or timeouts.lock_us or timeouts.statement_s or timeouts.transaction_s:
+            return None
+        block = self._open_block()
+        if guard.awaits_lease or (
+            block is not None and block.txn is not None and block.txn.waits.is_shut_out
+        ):
+            return PendingWait(guard.began_us)
+        return self._lock_wait(guard.began_us)
+
+    def keeps_waiting(self, other: BackendStatus) -> bool:
+        """Return whether another session must stay idle for as long as this one waits, since they have one caller."""
+        if other is self or self.caller is None or other.caller is None:
+            return False
+        return self.caller.keeps_waiting(other.caller)
+
+    def has_idle_timeout(self) -> bool:
+        """Return whether a timeout ends the session if it stays idle."""
+        return self._context.timeouts.idle(self._open_block() is not None, 0.0) is not None
+
+    def yields_by_itself(self) -> bool:
+        """Return whether the open transaction has yielded, or does so after `txndb.reader_yield_after`."""
+        block = self._open_block()
+        txn = block.txn if block is not None else None
+        return txn is not None and (txn.has_yielded or txn.waits.yield_policy == YieldPolicy.AFTER_DELAY)
+
+    def warn_caller(self, message: str, afterward: Callable[[], None]) -> None:
+        """Send the caller a warning, unless the running statement has had it. `Caller` explains `afterward`."""
+        assert self.caller is not None and self.send_notice is not None
+        if self._warned_us != self._guard.began_us:
+            self._warned_us = self._guard.began_us
+            self._warnings = []
+        if message not in self._warnings:
+            self._warnings.append(message)
+            self.caller.queue_warning(message, afterward)
+            self.send_notice(Notice("WARNING", SqlState.WARNING, message))
+
+    def yield_locks(self) -> None:
+        """Make the open transaction yield, if it is idle and has only read (rule K10)."""
+        block = self._open_block()
+        if block is not None and block.txn is not None and not self._guard.runs:
+            block.txn.yield_now()
 
     def owners(self) -> tuple[Owner, ...]:
         """Return the names under which the session and its transaction hold memory or scratch space."""

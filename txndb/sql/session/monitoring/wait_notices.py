@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Final
+from operator import methodcaller
+from typing import Final, TypeVar
 
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.activity import ClusterActivity, SessionState
@@ -27,6 +28,7 @@ MANY_SESSIONS: Final = 100
 """A survey costs every node time for each session. With more sessions than this, a node makes only one a second."""
 
 Waits = dict[RegisteredSession, PendingWait]
+S = TypeVar("S")
 
 
 def unexplained_waits(sessions: Sessions) -> Waits:
@@ -36,13 +38,24 @@ def unexplained_waits(sessions: Sessions) -> Waits:
 
 async def watch(sessions: Sessions, waits: Waits, wall_us: Callable[[], int]) -> None:
     """Watch these statements for a second, and send a notice to each that turns out to wait for an idle transaction."""
+    await poll(sessions, waits, methodcaller("unexplained_wait"), _explain, wall_us)
+
+
+async def poll(
+    sessions: Sessions,
+    waits: dict[S, PendingWait],
+    wait_of: Callable[[S], PendingWait | None],
+    on_stuck: Callable[[dict[S, PendingWait], ClusterActivity, int], None],
+    wall_us: Callable[[], int],
+) -> None:
+    """For a second, pass `on_stuck` the statements that are old enough and make no progress, a survey and the time."""
     for _ in range(POLLS_MAX):
         if not waits:
             return
         await asyncio.sleep(POLL_S)
-        stuck: Waits = {}
+        stuck: dict[S, PendingWait] = {}
         for session, earlier in list(waits.items()):
-            wait = session.unexplained_wait()
+            wait = wait_of(session)
             if wait is None or wait.statement_us != earlier.statement_us:
                 del waits[session]
             elif wait == earlier and wall_us() - wait.statement_us >= NOTICE_AFTER_US:
@@ -51,7 +64,7 @@ async def watch(sessions: Sessions, waits: Waits, wall_us: Callable[[], int]) ->
                 waits[session] = wait
         if stuck:
             survey = await sessions.survey()
-            _explain(stuck, survey, wall_us())
+            on_stuck(stuck, survey, wall_us())
             if len(survey.sessions) > MANY_SESSIONS:
                 return
 
