@@ -73,7 +73,7 @@ __all__ = [
 
 def __getattr__(name: str) -> Any:
     """Import a name from the driver, or a module under its former name, on first use (PEP 562)."""
-    if f"{__name__}.{name}" in ALIASES:
+    if name == "errors" or f"{__name__}.{name}" in ALIASES:
         return importlib.import_module(f"{__name__}.{name}")
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -17,6 +17,7 @@ import click
 MODULES = ("txndb", "txndb.aio", "txndb.client", "txndb.dask", "txndb.sqlalchemy", "txndb.testing.world")
 """The modules whose `__all__` is public."""
 SINGLE_NAMES = {
+    "txndb.errors": ("UniqueViolation", "lookup"),
     "txndb.testing.cluster": ("RealCluster",),
     "txndb.testing.errors": ("ExplorationError", "UsageError", "WorldError"),
     "txndb.testing.plugin": ("txndb_cluster", "txndb_world"),
@@ -101,7 +102,9 @@ def imported_interface() -> Interface:
     names = {path: importlib.import_module(path).__all__ for path in MODULES} | SINGLE_NAMES
     for path, attributes in names.items():
         for attribute in attributes:
-            interface.add_object(f"{path}.{attribute}", getattr(importlib.import_module(path), attribute))
+            module = importlib.import_module(path)
+            if path in MODULES or hasattr(module, attribute):  # An earlier release may lack a single name.
+                interface.add_object(f"{path}.{attribute}", getattr(module, attribute))
     interface.add_command("txndb", importlib.import_module("txndb.shell.cli").main)
     return interface
 

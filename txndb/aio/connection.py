@@ -5,16 +5,20 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
-from typing import Self, TypeVar
+from typing import Self, TypeVar, overload
 
 from txndb.aio.cursor import Cursor
+from txndb.aio.named_cursor import NamedCursor
 from txndb.aio.waiting import AsyncioWaiter
 from txndb.client.blocks import Transaction
 from txndb.client.connection_state import ConnectionState
+from txndb.client.declared import DeclaredCursor
 from txndb.client.dial import APPLICATION_NAME
+from txndb.client.errors import ProgrammingError
 from txndb.client.modes import Level
 from txndb.client.placeholders import Parameters
 from txndb.client.protocol_session import ProtocolSession, read_arguments
+from txndb.client.queries import Query, query_text
 from txndb.client.rows import RowFactory, row_format_of
 from txndb.client.target import Route, TargetName
 from txndb.client.waiting import Steps
@@ -41,15 +45,46 @@ class Connection(ConnectionState):
         finally:
             steps.close()  # The coroutine has not started if the task was cancelled before its turn.
 
-    def cursor(self, *, row_factory: RowFactory | None = None) -> Cursor:
-        self.must_be_open()
-        return Cursor(self, self._row_format if row_factory is None else row_format_of(row_factory))
+    @overload
+    def cursor(self, *, row_factory: RowFactory | None = None) -> Cursor: ...
 
-    async def execute(self, sql: str, parameters: Parameters | None = None) -> Cursor:
+    @overload
+    def cursor(
+        self,
+        name: str,
+        *,
+        row_factory: RowFactory | None = None,
+        scrollable: bool | None = None,
+        withhold: bool = False,
+    ) -> NamedCursor: ...
+
+    def cursor(
+        self,
+        name: str | None = None,
+        *,
+        row_factory: RowFactory | None = None,
+        scrollable: bool | None = None,
+        withhold: bool = False,
+    ) -> Cursor:
+        self.must_be_open()
+        row_format = self._row_format if row_factory is None else row_format_of(row_factory)
+        if name:
+            declared = DeclaredCursor(self._session, name, scrollable=scrollable, withhold=withhold)
+            return NamedCursor(self, row_format, declared)
+        if scrollable is not None or withhold:
+            raise ProgrammingError(
+                "scrollable and withhold apply only to a server-side cursor: give it a name"
+            )
+        return Cursor(self, row_format)
+
+    async def execute(self, sql: Query, parameters: Parameters | None = None) -> Cursor:
         return await self.cursor().execute(sql, parameters)
 
-    async def executemany(self, sql: str, rows: Iterable[Parameters]) -> Cursor:
+    async def executemany(self, sql: Query, rows: Iterable[Parameters]) -> Cursor:
         return await self.cursor().executemany(sql, rows)
+
+    async def executescript(self, script: Query) -> Cursor:
+        return await self.cursor().executescript(script)
 
     async def set_autocommit(self, value: bool) -> None:
         self.autocommit = value
@@ -107,21 +142,25 @@ class Connection(ConnectionState):
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         await self.in_turn(self._session.end(commit=kind is None))
 
-    async def run(self, sql: str, parameters: Parameters | None) -> list[RawResult]:
+    async def run(self, sql: Query, parameters: Parameters | None) -> list[RawResult]:
         return await self.in_turn(self._session.run(sql, parameters))
 
-    async def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[RawResult]:
+    async def run_many(self, sql: Query, rows: Iterable[Parameters]) -> list[RawResult]:
         return await self.in_turn(self._session.run_many(sql, rows))
 
-    async def copy_in(self, sql: str, chunks: Iterable[bytes] | AsyncIterable[bytes]) -> str:
+    async def run_script(self, script: Query) -> None:
+        self._check_script_may_commit()
+        await self.in_turn(self._session.run_script(script))
+
+    async def copy_in(self, sql: Query, chunks: Iterable[bytes] | AsyncIterable[bytes]) -> str:
         if isinstance(chunks, AsyncIterable):
             left = aiter(chunks)
-            return await self.in_turn(self._session.copy_in(sql, lambda: anext(left, None)))
-        return await self.in_turn(self._session.copy_in(sql, chunks_of(chunks)))
+            return await self.in_turn(self._session.copy_in(query_text(sql), lambda: anext(left, None)))
+        return await self.in_turn(self._session.copy_in(query_text(sql), chunks_of(chunks)))
 
-    async def copy_out(self, sql: str) -> AsyncGenerator[bytes, None]:
+    async def copy_out(self, sql: Query) -> AsyncGenerator[bytes, None]:
         # The lock is released between chunks, or a reader that stops early would deadlock with itself.
-        copy = await self.in_turn(self._session.begin_copy_out(sql))
+        copy = await self.in_turn(self._session.begin_copy_out(query_text(sql)))
         try:
             while (data := await self.in_turn(self._session.read_copy_chunk(copy))) is not None:
                 yield data
@@ -146,6 +185,7 @@ async def connect(
     read_only: bool | None = None,
     deferrable: bool | None = None,
     row_factory: RowFactory | None = None,
+    timeout: float | None = None,
     **parameters: object,
 ) -> Connection:
     """Open a connection, as `txndb.connect` does."""
@@ -161,6 +201,7 @@ async def connect(
         memory,
         route,
         compatibility,
+        timeout,
         **parameters,
     )
     connection = Connection(await ProtocolSession.connect(where, AsyncioWaiter(), connect_options))

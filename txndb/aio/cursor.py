@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Protocol, Self
 
+from txndb.aio.copy_block import Copy, CopyConnection
+from txndb.client.copying import CopyStatement
 from txndb.client.placeholders import Parameters, call_of
+from txndb.client.queries import Query
 from txndb.client.results import Results, ResultsConnection, Row
 from txndb.client.wire import RawResult
 
 
-class CursorConnection(ResultsConnection, Protocol):
+class CursorConnection(ResultsConnection, CopyConnection, Protocol):
     """The interface that a cursor needs from its connection."""
 
-    async def run(self, sql: str, parameters: Parameters | None) -> list[RawResult]: ...
-    async def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[RawResult]: ...
+    async def run(self, sql: Query, parameters: Parameters | None) -> list[RawResult]: ...
+    async def run_many(self, sql: Query, rows: Iterable[Parameters]) -> list[RawResult]: ...
+    async def run_script(self, script: Query) -> None: ...
+    def new_copy(
+        self, sql: Query, parameters: Parameters | None, on_end: Callable[[str], None]
+    ) -> CopyStatement: ...
     async def commit(self) -> None: ...
     async def rollback(self) -> None: ...
     async def close(self) -> None: ...
@@ -23,15 +30,25 @@ class CursorConnection(ResultsConnection, Protocol):
 class Cursor(Results[CursorConnection]):
     """A cursor that `Connection.cursor` returns. Cursors of one connection share its transaction."""
 
-    async def execute(self, sql: str, parameters: Parameters | None = None) -> Self:
+    async def execute(self, sql: Query, parameters: Parameters | None = None) -> Self:
         self._forget()
         self._hold(await self._open().run(sql, parameters))
         return self
 
-    async def executemany(self, sql: str, rows: Iterable[Parameters]) -> Self:
+    async def executemany(self, sql: Query, rows: Iterable[Parameters]) -> Self:
         self._forget()
         self._hold_counts(await self._open().run_many(sql, rows))
         return self
+
+    async def executescript(self, script: Query) -> Self:
+        self._forget()
+        await self._open().run_script(script)
+        return self
+
+    def copy(self, sql: Query, parameters: Parameters | None = None) -> Copy:
+        connection = self._open()
+        self._forget()
+        return Copy(connection, connection.new_copy(sql, parameters, self._hold_tag))
 
     async def callproc(self, name: str, parameters: Sequence[Any] = ()) -> Sequence[Any]:
         await self.execute(call_of(name, len(parameters)), parameters)

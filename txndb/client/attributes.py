@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import lru_cache
-from typing import Any, Final, Generic, TypeVar
+from typing import Final
 
 from txndb.client.errors import warn
-
-T = TypeVar("T")
 
 _SETTABLE: Final = ("autocommit", "isolation_level", "read_only", "deferrable", "row_factory")
 _SIMILARITY_MIN: Final = 0.85
@@ -16,22 +13,11 @@ _ADVICE: Final = {
     "isolation": "did you mean isolation_level?",
     "transaction_isolation": "did you mean isolation_level?",
     "cursor_factory": "set row_factory instead",
-    "server_cursor_factory": "use DECLARE and FETCH instead",
+    "server_cursor_factory": "pass a name to cursor() instead",
     "text_factory": "call loaders.register instead",
     "prepare_threshold": "the driver decides which statements to prepare",
     "prepared_max": "the driver decides which statements to prepare",
 }
-
-
-class ReplaceableProperty(Generic[T]):
-    """A property that an assignment hides, because older programs may use its name for an attribute of their own."""
-
-    def __init__(self, getter: Callable[[Any], T]) -> None:
-        self._getter = getter
-        self.__doc__ = getter.__doc__
-
-    def __get__(self, instance: object, owner: type | None = None) -> T:
-        return self if instance is None else self._getter(instance)  # type: ignore[return-value]
 
 
 def check_new_attribute(name: str) -> None:

@@ -8,16 +8,20 @@ import threading
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Self, TypeVar, overload
 
 from txndb.client.blocks import Transaction
 from txndb.client.connection_state import ConnectionState as ConnectionState
 from txndb.client.cursor import Cursor
+from txndb.client.declared import DeclaredCursor
 from txndb.client.dial import APPLICATION_NAME, Dialer
 from txndb.client.embedded_dialer import EmbeddedDialer
+from txndb.client.errors import ProgrammingError
 from txndb.client.modes import Level
+from txndb.client.named_cursor import NamedCursor
 from txndb.client.placeholders import Parameters
 from txndb.client.protocol_session import ConnectOptions, ProtocolSession, read_arguments
+from txndb.client.queries import Query, query_text
 from txndb.client.rows import RowFactory, row_format_of
 from txndb.client.target import Route, TargetName
 from txndb.client.waiting import BLOCKING, Steps, finish
@@ -29,6 +33,8 @@ T = TypeVar("T")
 
 class Connection(ConnectionState):
     """A PEP 249 connection, which `connect` returns."""
+
+    _cursor_class = Cursor
 
     def __init__(
         self,
@@ -57,27 +63,60 @@ class Connection(ConnectionState):
         dialer = self._session.dialer
         return nullcontext() if isinstance(dialer, EmbeddedDialer) and dialer.is_inherited else self._lock
 
-    def _in_turn(self, steps: Steps[T]) -> T:
+    def in_turn(self, steps: Steps[T]) -> T:
+        """Wait until no other thread is using the `ProtocolSession`, and then run its coroutine `steps`."""
         with self._turn():
             return finish(steps)
 
     def _commit_for_autocommit(self) -> None:
         self.commit()
 
-    def cursor(self, *, row_factory: RowFactory | None = None) -> Cursor:
-        """Return a new cursor."""
-        self.must_be_open()
-        return Cursor(self, self._row_format if row_factory is None else row_format_of(row_factory))
+    @overload
+    def cursor(self, *, row_factory: RowFactory | None = None) -> Cursor: ...
 
-    def execute(self, sql: str, parameters: Parameters | None = None) -> Cursor:
+    @overload
+    def cursor(
+        self,
+        name: str,
+        *,
+        row_factory: RowFactory | None = None,
+        scrollable: bool | None = None,
+        withhold: bool = False,
+    ) -> NamedCursor: ...
+
+    def cursor(
+        self,
+        name: str | None = None,
+        *,
+        row_factory: RowFactory | None = None,
+        scrollable: bool | None = None,
+        withhold: bool = False,
+    ) -> Cursor:
+        """Return a new cursor. With a `name`, it keeps its result on the server, and the last arguments apply."""
+        self.must_be_open()
+        row_format = self._row_format if row_factory is None else row_format_of(row_factory)
+        if name:
+            declared = DeclaredCursor(self._session, name, scrollable=scrollable, withhold=withhold)
+            return NamedCursor(self, row_format, declared)
+        if scrollable is not None or withhold:
+            raise ProgrammingError(
+                "scrollable and withhold apply only to a server-side cursor: give it a name"
+            )
+        return self._cursor_class(self, row_format)
+
+    def execute(self, sql: Query, parameters: Parameters | None = None) -> Cursor:
         """Execute the statement on a new cursor and return that cursor."""
         cursor = self.cursor()
         cursor.execute(sql, parameters)
         return cursor
 
-    def executemany(self, sql: str, rows: Iterable[Parameters]) -> Cursor:
+    def executemany(self, sql: Query, rows: Iterable[Parameters]) -> Cursor:
         """Execute the statement for each row of parameters on a new cursor, and return that cursor."""
         return self.cursor().executemany(sql, rows)
+
+    def executescript(self, script: Query) -> Cursor:
+        """Run a script on a new cursor, as `Cursor.executescript` describes, and return that cursor."""
+        return self.cursor().executescript(script)
 
     def set_autocommit(self, value: bool) -> None:
         self.autocommit = value
@@ -98,15 +137,15 @@ class Connection(ConnectionState):
     ) -> Iterator[Transaction[Self]]:
         """Run a block in a transaction, or under a savepoint if one is open. An exception rolls the block back."""
         block = Transaction(self, savepoint_name, force_rollback=force_rollback)
-        self._in_turn(self._blocks.begin(block))
+        self.in_turn(self._blocks.begin(block))
         try:
             yield block
         except BaseException as error:
-            self._in_turn(self._blocks.leave(block, error))
+            self.in_turn(self._blocks.leave(block, error))
             if not block.absorbs(error):
                 raise
         else:
-            self._in_turn(self._blocks.leave(block, None))
+            self.in_turn(self._blocks.leave(block, None))
 
     def commit(self) -> None:
         """Commit the open transaction. If it had already failed, the server rolls it back and this raises an error.
@@ -114,12 +153,12 @@ class Connection(ConnectionState):
         If the connection is lost during COMMIT, raise SQLSTATE 08007: the transaction may or may not have committed.
         """
         self._blocks.must_be_empty("commit")
-        self._in_turn(self._session.commit())
+        self.in_turn(self._session.commit())
 
     def rollback(self) -> None:
         """Roll back the open transaction, and abandon any COPY … TO STDOUT that has not been read to its end."""
         self._blocks.must_be_empty("rollback")
-        self._in_turn(self._session.rollback())
+        self.in_turn(self._session.rollback())
 
     def close(self) -> None:
         """Close the connection and roll back an open transaction. After that, any call but `close` is an error."""
@@ -139,7 +178,7 @@ class Connection(ConnectionState):
         """Return the NOTIFY messages received since the last call. If there are none, wait up to `timeout` seconds for
         one to arrive, or forever if `timeout` is None.
         """
-        return self._in_turn(self._session.notifications(timeout))
+        return self.in_turn(self._session.notifications(timeout))
 
     def __enter__(self) -> Self:
         self.must_be_open()
@@ -149,26 +188,31 @@ class Connection(ConnectionState):
         self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Commit the transaction, or roll it back if the block raised an exception. Then close the connection."""
-        self._in_turn(self._session.end(commit=kind is None))
+        self.in_turn(self._session.end(commit=kind is None))
 
-    def run(self, sql: str, parameters: Parameters | None) -> list[RawResult]:
+    def run(self, sql: Query, parameters: Parameters | None) -> list[RawResult]:
         """Run a statement (or several, if there are no parameters) and return all raw results. Cursors use this."""
-        return self._in_turn(self._session.run(sql, parameters))
+        return self.in_turn(self._session.run(sql, parameters))
 
-    def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[RawResult]:
+    def run_many(self, sql: Query, rows: Iterable[Parameters]) -> list[RawResult]:
         """Run a statement once for each row of parameters, all in one transaction. If autocommit is on and no
         transaction was open, commit afterward.
         """
-        return self._in_turn(self._session.run_many(sql, rows))
+        return self.in_turn(self._session.run_many(sql, rows))
 
-    def copy_in(self, sql: str, chunks: Iterable[bytes]) -> str:
+    def run_script(self, script: Query) -> None:
+        """Commit, and run each statement of a script on its own. Cursors use this."""
+        self._check_script_may_commit()
+        self.in_turn(self._session.run_script(script))
+
+    def copy_in(self, sql: Query, chunks: Iterable[bytes]) -> str:
         """Run COPY … FROM STDIN with the chunks as its data, and return the command tag."""
-        return self._in_turn(self._session.copy_in(sql, chunks_of(chunks)))
+        return self.in_turn(self._session.copy_in(query_text(sql), chunks_of(chunks)))
 
-    def copy_out(self, sql: str) -> Iterator[bytes]:
+    def copy_out(self, sql: Query) -> Iterator[bytes]:
         """Run COPY … TO STDOUT and yield its data in chunks."""
         with self._turn():
-            copy = finish(self._session.begin_copy_out(sql))
+            copy = finish(self._session.begin_copy_out(query_text(sql)))
             try:
                 while (data := finish(self._session.read_copy_chunk(copy))) is not None:
                     yield data
@@ -193,6 +237,7 @@ def connect(
     read_only: bool | None = None,
     deferrable: bool | None = None,
     row_factory: RowFactory | None = None,
+    timeout: float | None = None,
     **parameters: object,
 ) -> Connection:
     """Open a connection.
@@ -203,6 +248,7 @@ def connect(
     `memory` is the memory budget of an embedded database, such as "512MB". `route` is a tablespace and a group
     key, such as ("shop", 42). The connection then goes to the node that leads this key, if that node can be reached.
     `compatibility="postgres18"` selects the defaults, isolation levels and system catalog of PostgreSQL 18.
+    `timeout` sets `lock_timeout` in seconds, as in sqlite3.
 
     `isolation_level`, `read_only`, `deferrable` and `row_factory` set the connection's attributes. `parameters` are
     libpq's, such as `host`, `port` and `dbname`. They override the target's, and name a cluster if there is no target.
@@ -219,6 +265,7 @@ def connect(
         memory,
         route,
         compatibility,
+        timeout,
         **parameters,
     )
     connection = Connection(finish(ProtocolSession.connect(where, BLOCKING, connect_options)))

@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from txndb.client import errors
-from txndb.client.attributes import ReplaceableProperty, check_new_attribute
+from txndb.client.attributes import check_new_attribute
 from txndb.client.blocks import OpenBlocks
+from txndb.client.copying import CopyStatement
 from txndb.client.errors import ProgrammingError
 from txndb.client.loading import Loaders
 from txndb.client.modes import Level, Switch, is_sqlite_level
+from txndb.client.notices import Notices
+from txndb.client.placeholders import Parameters
 from txndb.client.protocol_session import ProtocolSession
+from txndb.client.queries import Query
+from txndb.client.replaceable import ReplaceableProperty
 from txndb.client.rows import RowFactory, RowFormat, row_format_of
 
 
@@ -152,8 +158,9 @@ class ConnectionState:
 
     @ReplaceableProperty
     def broken(self) -> bool:
-        """Whether there is no connection to a server at present."""
-        return self._session.wire.closed
+        """Whether the connection to the server was lost, and has not been replaced. `close` does not change this."""
+        session = self._session
+        return session.wire.closed and not session.was_closed_cleanly
 
     @property
     def in_transaction(self) -> bool:
@@ -177,15 +184,34 @@ class ConnectionState:
 
     @property
     def notices(self) -> list[str]:
-        """The notices received since this property was last read, each as "SEVERITY:  text". Reading clears them."""
-        pending = self._session.wire.notices
-        self._session.wire.notices = []
-        return [f"{fields.get('S', 'NOTICE')}:  {fields.get('M', '')}" for fields in pending]
+        """The notices received since this property was last read, each as "SEVERITY:  text".
+
+        Reading clears them. If the program only tests or counts them, they stay until the next statement.
+        """
+        wire = self._session.wire
+        notices = Notices([] if wire.offered_notices is None else wire.offered_notices.unread())
+        notices += [f"{fields.get('S', 'NOTICE')}:  {fields.get('M', '')}" for fields in wire.notices]
+        wire.notices = []
+        wire.offered_notices = notices
+        return notices
 
     @property
     def loaders(self) -> Loaders:
         """The converters from result values to Python values for this connection."""
         return self._session.loaders
+
+    def new_copy(
+        self, sql: Query, parameters: Parameters | None, on_end: Callable[[str], None]
+    ) -> CopyStatement:
+        """Return a COPY that has not begun. Cursors use this."""
+        return CopyStatement(self._session, sql, parameters, on_end)
+
+    def _check_script_may_commit(self) -> None:
+        self._blocks.must_be_empty("executescript")
+        if self.replaying.locked():
+            raise ProgrammingError(
+                "executescript() commits, so run_transaction cannot retry it: use execute()"
+            )
 
     def must_be_open(self) -> None:
         """Raise `InterfaceError` if `close` was called."""

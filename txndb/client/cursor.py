@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from types import TracebackType
 from typing import Any, Protocol, Self
 
+from txndb.client.copy_block import Copy, CopyConnection
+from txndb.client.copying import CopyStatement
 from txndb.client.placeholders import Parameters, call_of
+from txndb.client.queries import Query
 from txndb.client.results import Results, ResultsConnection, Row
 from txndb.client.wire import RawResult
 
 
-class CursorConnection(ResultsConnection, Protocol):
+class CursorConnection(ResultsConnection, CopyConnection, Protocol):
     """The interface that a cursor needs from its connection."""
 
-    def run(self, sql: str, parameters: Parameters | None) -> list[RawResult]: ...
-    def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[RawResult]: ...
+    def run(self, sql: Query, parameters: Parameters | None) -> list[RawResult]: ...
+    def run_many(self, sql: Query, rows: Iterable[Parameters]) -> list[RawResult]: ...
+    def run_script(self, script: Query) -> None: ...
+    def new_copy(
+        self, sql: Query, parameters: Parameters | None, on_end: Callable[[str], None]
+    ) -> CopyStatement: ...
     def commit(self) -> None: ...
     def rollback(self) -> None: ...
     def close(self) -> None: ...
@@ -24,7 +31,7 @@ class CursorConnection(ResultsConnection, Protocol):
 class Cursor(Results[CursorConnection]):
     """A cursor that `Connection.cursor` returns. Cursors of one connection share its transaction."""
 
-    def execute(self, sql: str, parameters: Parameters | None = None) -> Self:
+    def execute(self, sql: Query, parameters: Parameters | None = None) -> Self:
         """Run a statement. Without parameters, `sql` may hold several statements, and `nextset` moves between their
         results.
         """
@@ -32,11 +39,26 @@ class Cursor(Results[CursorConnection]):
         self._hold(self._open().run(sql, parameters))
         return self
 
-    def executemany(self, sql: str, rows: Iterable[Parameters]) -> Self:
+    def executemany(self, sql: Query, rows: Iterable[Parameters]) -> Self:
         """Run a statement once per row of parameters; `rowcount` is the sum. Result sets are not kept."""
         self._forget()
         self._hold_counts(self._open().run_many(sql, rows))
         return self
+
+    def executescript(self, script: Query) -> Self:
+        """Commit the open transaction, and then run a script's statements, as sqlite3 does.
+
+        Each statement commits on its own, unless the script has BEGIN. The first error ends the script.
+        """
+        self._forget()
+        self._open().run_script(script)
+        return self
+
+    def copy(self, sql: Query, parameters: Parameters | None = None) -> Copy:
+        """Return a context manager that runs a COPY … FROM STDIN or TO STDOUT, as psycopg does."""
+        connection = self._open()
+        self._forget()
+        return Copy(connection, connection.new_copy(sql, parameters, self._hold_tag))
 
     def callproc(self, name: str, parameters: Sequence[Any] = ()) -> Sequence[Any]:
         """Call the SQL function `name`, and make its result available to the fetch methods.

@@ -7,6 +7,7 @@ connection from `Connection.clone` also shares the original's node. A forked chi
 from __future__ import annotations
 
 import importlib
+import os
 import socket
 import threading
 import weakref
@@ -14,22 +15,25 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, partial
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
-from txndb.client.caller import EmbeddedCaller
 from txndb.client.errors import InterfaceError, from_node, lost
 from txndb.client.handover import HandedRows
 from txndb.client.target import Target
 from txndb.client.transport import Transport
-from txndb.client.waiting import BLOCKING, Waiter
+from txndb.client.waiting import BlockingWaiter, Waiter
 from txndb.client.wire import Wire
-from txndb.errors import TxndbError
+from txndb.errors import StoreError, TxndbError
 from txndb.errors.sqlstate import SqlState
 from txndb.host import platform
 from txndb.host.collector import collector_paused
 from txndb.host.deferred_modules import defer_import
 
+if TYPE_CHECKING:
+    from txndb.client.caller import EmbeddedCaller
+
 RELEASE_WAIT_S: Final = 5.0
+_SQLITE_HEADER: Final = b"SQLite format 3\0"
 _NODE_MODULES: Final = (
     "txndb.sql.types",
     "txndb.sql.functions.registry",
@@ -88,12 +92,31 @@ def _import_node() -> None:
             importlib.import_module(name)
 
 
+def _check_not_a_file(path: str | None) -> None:
+    if path is None or not os.path.isfile(path):
+        return
+    header = b""
+    with suppress(OSError), open(path, "rb") as file:
+        header = file.read(len(_SQLITE_HEADER))
+    if header == _SQLITE_HEADER:
+        raise StoreError(
+            f"cannot open {path}: it is an SQLite database, and txndb has its own format",
+            hint="Connect to a new directory and create the tables there. Then read the rows with sqlite3, and pass "
+            "them to executemany().",
+        )
+    raise StoreError(
+        f"cannot open {path}: it is a file, but an embedded database is a directory",
+        hint="Name a directory, or a path that does not exist yet.",
+    )
+
+
 class _SharedNode:
     """One embedded node and how many dialers use it."""
 
     def __init__(self, target: Target) -> None:
         try:
             platform.check_nodes_can_run()
+            _check_not_a_file(target.path)
             _import_node()
             from txndb.server.embedded import open_embedded
 
@@ -231,9 +254,13 @@ class EmbeddedDialer:
 
     async def open(self, settings: dict[str, str], waiter: Waiter) -> Wire:
         """Log in to the node."""
+        from txndb.client.caller import (
+            EmbeddedCaller,
+        )  # It imports asyncio, which a cluster's client need not load.
+
         use = self._current_use()
         handed: deque[HandedRows] = deque()
-        caller = EmbeddedCaller(is_async=waiter is not BLOCKING)
+        caller = EmbeddedCaller(is_async=not isinstance(waiter, BlockingWaiter))
         try:
             sock = await waiter.call(partial(use.shared.connect, caller, handed), socket.socket.close)
         except TxndbError as error:

@@ -1,14 +1,21 @@
 """The PEP 249 exception classes. An error's SQLSTATE selects its class, and the exception keeps the fields of the
 server's ErrorResponse.
+
+Each condition of PostgreSQL has a subclass with its name, such as `UniqueViolation`. These are created on first use,
+and programs reach them through `txndb.errors`.
 """
 
 from __future__ import annotations
 
 import sys
 import warnings
+from functools import cache
 from typing import Final
 
+from txndb.client.diagnostics import Diagnostics
+from txndb.client.replaceable import ReplaceableProperty
 from txndb.errors import TxndbError
+from txndb.errors.conditions import codes_by_condition
 from txndb.errors.sqlstate import SqlState
 
 
@@ -34,7 +41,12 @@ class Warning(Exception):
 
 
 class Error(Exception):
-    """The base class of the driver's errors. `sqlstate` may be empty for an error that the driver itself detects."""
+    """The base class of the driver's errors. `sqlstate` may be empty for an error that the driver itself detects.
+
+    Its text is only the message. Tracebacks show the detail and the hint as notes.
+    """
+
+    sqlstate = ""
 
     def __init__(
         self,
@@ -48,11 +60,26 @@ class Error(Exception):
     ) -> None:
         super().__init__(message)
         self.message = message
-        self.sqlstate = sqlstate
+        self.sqlstate = sqlstate or self.sqlstate
         self.detail = detail
         self.hint = hint
         self.position = position
         self.fields = fields or {}
+        if detail:
+            self.add_note(f"DETAIL:  {detail}")
+        if hint:
+            self.add_note(f"HINT:  {hint}")
+
+    @ReplaceableProperty
+    def diag(self) -> Diagnostics:
+        """The error's fields by name, such as `constraint_name`."""
+        own = {"C": self.sqlstate, "M": self.message, "D": self.detail, "H": self.hint}
+        return Diagnostics.of(self.fields | own)
+
+    @ReplaceableProperty
+    def pgcode(self) -> str | None:
+        """The SQLSTATE under psycopg2's name, or None."""
+        return self.sqlstate or None
 
     @property
     def retryable(self) -> bool:
@@ -135,6 +162,60 @@ _BY_CLASS: Final[dict[str, type[DatabaseError]]] = {
     "XX": InternalError,
 }
 
+_LATER_CONDITIONS: Final = {
+    "invalid_argument_for_xquery": [SqlState.INVALID_ARGUMENT_FOR_XQUERY],
+    "transaction_timeout": [SqlState.TRANSACTION_TIMEOUT],
+    "file_name_too_long": [SqlState.FILE_NAME_TOO_LONG],
+}
+"""The conditions that PostgreSQL has added since version 15."""
+_PEP_249_CLASSES: Final = (
+    *(Warning, Error, InterfaceError, DatabaseError, DataError, OperationalError),
+    *(IntegrityError, ProgrammingError, NotSupportedError),
+)
+"""`InternalError` is missing because the server has a class of that name in `txndb.errors`."""
+_condition_classes: Final[dict[str, type[DatabaseError]]] = {}
+
+
+@cache
+def _class_names() -> dict[str, str]:
+    """Map each SQLSTATE to the name of its class. The names are psycopg's, with a suffix where two would collide."""
+    names = {}
+    for condition, codes in (codes_by_condition() | _LATER_CONDITIONS).items():
+        for code in codes:
+            is_external = len(codes) > 1 and code.startswith(("38", "39"))
+            names[code] = condition.title().replace("_", "") + "Ext" * is_external
+    return names | {SqlState.INTERNAL_ERROR: "InternalError_"}
+
+
+def class_of(sqlstate: str) -> type[DatabaseError]:
+    """Return the class of a condition, or one of PEP 249 if the SQLSTATE has no name."""
+    if sqlstate in _condition_classes:
+        return _condition_classes[sqlstate]
+    base = _BY_CODE.get(sqlstate) or _BY_CLASS.get(sqlstate[:2], DatabaseError)
+    name = _class_names().get(sqlstate)
+    if name is None:
+        return base
+    attributes = {"__module__": "txndb.errors", "__doc__": f"SQLSTATE {sqlstate}.", "sqlstate": sqlstate}
+    # If two threads create the class at once, both get the same one.
+    return _condition_classes.setdefault(sqlstate, type(name, (base,), attributes))
+
+
+def lookup(sqlstate: str) -> type[DatabaseError]:
+    """Return the class for a SQLSTATE or a condition name, such as "UNIQUE_VIOLATION". Raise `KeyError` if unknown."""
+    wanted = sqlstate.replace("_", "").upper()
+    for code, name in _class_names().items():
+        if wanted in (code, name.rstrip("_").upper()):
+            return class_of(code)
+    raise KeyError(sqlstate)
+
+
+def exported(name: str) -> object:
+    """Return what the driver offers under a name in `txndb.errors`, or raise `KeyError`."""
+    for code, class_name in _class_names().items():
+        if class_name == name:
+            return class_of(code)
+    return {member.__name__: member for member in (*_PEP_249_CLASSES, lookup)}[name]
+
 
 def from_node(error: TxndbError) -> DatabaseError:
     """Return the exception for an error that an embedded node raised before a connection existed."""
@@ -145,9 +226,8 @@ def from_node(error: TxndbError) -> DatabaseError:
 def from_fields(fields: dict[str, str]) -> DatabaseError:
     """Return the exception for the fields of an ErrorResponse. The SQLSTATE determines the exception's class."""
     state = fields.get("C", "")
-    kind = _BY_CODE.get(state) or _BY_CLASS.get(state[:2], DatabaseError)
     position = fields.get("P", "")
-    return kind(
+    return class_of(state)(
         fields.get("M", "the server gave no message"),
         sqlstate=state,
         detail=fields.get("D", ""),
@@ -157,12 +237,12 @@ def from_fields(fields: dict[str, str]) -> DatabaseError:
     )
 
 
-def lost(message: str, sqlstate: str = SqlState.CONNECTION_FAILURE) -> OperationalError:
+def lost(message: str, sqlstate: str = SqlState.CONNECTION_FAILURE) -> DatabaseError:
     """Return the error for a lost connection."""
-    return OperationalError(message, sqlstate=sqlstate)
+    return class_of(sqlstate)(message, sqlstate=sqlstate)
 
 
-def unknown_outcome(error: OperationalError) -> OperationalError:
+def unknown_outcome(error: OperationalError) -> DatabaseError:
     """Return the error for a COMMIT whose response was lost with the connection."""
     unknown = "the connection was lost during COMMIT: the transaction may or may not have committed"
-    return OperationalError(unknown, sqlstate=SqlState.TRANSACTION_RESOLUTION_UNKNOWN, detail=error.message)
+    return class_of(SqlState.TRANSACTION_RESOLUTION_UNKNOWN)(unknown, detail=error.message)

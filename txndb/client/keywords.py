@@ -44,14 +44,32 @@ _REFUSED: Final = (
     *("oauth_issuer", "oauth_client_id", "oauth_client_secret", "oauth_scope"),
 )
 KEYWORDS: Final = frozenset((*_NUMBERS, *_TEXTS, *_CHOICES, *_WITHOUT_EFFECT, *_REFUSED))
+_FOREIGN_ARGUMENTS: Final = {
+    "check_same_thread": "leave it out, since threads may share a connection",
+    "detect_types": "leave it out, since values are converted by the types of their columns",
+    "uri": "pass a directory or a URL, and read_only=True for mode=ro",
+    "cached_statements": "leave it out, since the driver decides which statements to prepare",
+    "prepare_threshold": "leave it out, since the driver decides which statements to prepare",
+    "cursor_factory": "pass row_factory instead",
+}
+"""The advice for arguments of sqlite3's and psycopg's `connect`."""
+_LOCK_TIMEOUT_MS_MAX: Final = 2**31 - 1
 
 
 def read_keyword_arguments(arguments: Mapping[str, object]) -> list[tuple[str, str]]:
     """Convert keyword arguments of `connect` to the pairs of a connection string. None stands for no value."""
     for name in arguments:
         if name not in KEYWORDS:
-            raise TypeError(f"connect() got an unexpected keyword argument {name!r}")
+            advice = f": {_FOREIGN_ARGUMENTS[name]}" if name in _FOREIGN_ARGUMENTS else ""
+            raise TypeError(f"connect() got an unexpected keyword argument {name!r}{advice}")
     return [(name, _argument_text(value)) for name, value in arguments.items() if value is not None]
+
+
+def lock_timeout_of(timeout_s: object) -> str:
+    """Convert sqlite3's argument `timeout` to a value of `lock_timeout`, for which 0 would mean no limit."""
+    if not isinstance(timeout_s, int | float) or not timeout_s >= 0:
+        raise InterfaceError(f"timeout must be the number of seconds to wait for a lock, not {timeout_s!r}")
+    return str(max(1, round(min(timeout_s * 1000, _LOCK_TIMEOUT_MS_MAX))))
 
 
 def _argument_text(value: object) -> str:

@@ -1,4 +1,4 @@
-"""The OIDs of built-in range and array types, which are the same in every database."""
+"""The OIDs of built-in types, which are the same in every database."""
 
 from __future__ import annotations
 
@@ -25,3 +25,38 @@ ARRAY_OF: Final = {
     **{single: single + 1 for single, _ in RANGES.values()},
 }
 """Maps an element type to its array type. Other arrays are looked up in the catalog."""
+
+TYPE_OIDS: Final = {
+    name: oid
+    for oid, names in {
+        **{
+            16: "bool,boolean",
+            17: "bytea",
+            2950: "uuid",
+            114: "json",
+            3802: "jsonb",
+            650: "cidr",
+            869: "inet",
+        },
+        **{
+            21: "int2,smallint",
+            23: "int4,int,integer",
+            20: "int8,bigint",
+            26: "oid",
+            1700: "numeric,decimal",
+        },
+        **{700: "float4,real", 701: "float8,double precision", 1560: "bit", 1562: "varbit,bit varying"},
+        **{19: "name", 25: "text", 1042: "bpchar,character", 1043: "varchar,character varying"},
+        **{
+            1082: "date",
+            1083: "time,time without time zone",
+            1266: "timetz,time with time zone",
+            1186: "interval",
+        },
+        **{1114: "timestamp,timestamp without time zone", 1184: "timestamptz,timestamp with time zone"},
+        **{3904: "int4range", 3926: "int8range", 3906: "numrange", 3912: "daterange"},
+        **{3908: "tsrange", 3910: "tstzrange"},
+    }.items()
+    for name in names.split(",")
+}
+"""Maps the names of the types in `ARRAY_OF` to their OIDs."""

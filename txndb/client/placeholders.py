@@ -1,4 +1,7 @@
-"""Converts pyformat (%s, %(name)s, %%) and qmark (?) placeholders to the server's $n, outside quotes and comments."""
+"""Converts placeholders to the server's $n, outside quotes and comments.
+
+The styles are pyformat (%s, %(name)s, %%), qmark (?) and named (:name).
+"""
 
 from __future__ import annotations
 
@@ -15,11 +18,25 @@ Parameters = Sequence[Any] | Mapping[str, Any]
 _PIECE: Final = re.compile(
     rf"{QUOTED_OR_COMMENT}|{WORD}|%%|(?P<format>%s|%\((?>(?!%\()[^)])++\)s)|(?P<wrong>%(?:{WORD}(?!')|\()?)|\?"
 )
+_NAMED_PIECE: Final = rf"""{QUOTED_OR_COMMENT}|{WORD}|::|[\[\]]|(?<![\w)\]'"])(?P<name>:{WORD})"""
+"""A colon that directly follows an operand, as in `a[low:high]`, is not a placeholder."""
 
 
 def place(sql: str, style: str, parameters: Parameters) -> tuple[str, Sequence[Any]]:
     """Convert a statement's placeholders to $n, and return it with its values in that order."""
-    text, sources = convert(sql, style, len(parameters) > 0 and not isinstance(parameters, Mapping))
+    if (
+        type(parameters) is tuple or type(parameters) is list
+    ):  # This avoids the slow tests for an abstract class.
+        count = len(parameters)
+        text, sources = convert(sql, style, count > 0)
+        if count == len(sources) and not any(sources):
+            return text, parameters
+    is_mapping = isinstance(parameters, Mapping)
+    if is_mapping and parameters and ":" in sql:
+        text, names, may_be_slices = _convert_named(sql)
+        if names and not (may_be_slices and set(names).isdisjoint(parameters)):
+            return text, arrange(names, parameters)
+    text, sources = convert(sql, style, len(parameters) > 0 and not is_mapping)
     return text, arrange(sources, parameters)
 
 
@@ -49,6 +66,27 @@ def convert(sql: str, style: str, positional: bool = True) -> tuple[str, tuple[s
     if numbers and None in sources:
         raise ProgrammingError("positional and named placeholders cannot be mixed")
     return "".join(out), tuple(sources)
+
+
+@lru_cache(maxsize=1024)
+def _convert_named(sql: str) -> tuple[str, tuple[str, ...], bool]:
+    """Replace each :name by $n. Also return the names, and whether all are in brackets, as in the slice `a[:high]`.
+
+    A statement with pyformat placeholders has no names.
+    """
+    if any(piece.kind == "format" for piece in find_pieces(_PIECE, sql)):
+        return sql, (), False
+    out: list[str] = []
+    numbers: dict[str, int] = {}
+    may_be_slices = True
+    depth = at = 0
+    for piece in find_pieces(re.compile(_NAMED_PIECE), sql):
+        depth += (piece.text == "[") - (piece.text == "]")
+        if piece.kind == "name":
+            may_be_slices &= depth > 0
+            out += [sql[at : piece.start], f"${numbers.setdefault(piece.text[1:], len(numbers) + 1)}"]
+            at = piece.end
+    return "".join([*out, sql[at:]]), tuple(numbers), may_be_slices
 
 
 def _place(piece: Piece, style: str, sources: list[str | None], numbers: dict[str, int]) -> str:

@@ -31,20 +31,22 @@ from txndb.client import errors
 from txndb.client.dial import APPLICATION_NAME, Dialer
 from txndb.client.embedded_dialer import EmbeddedDialer
 from txndb.client.errors import DatabaseError, InterfaceError
-from txndb.client.keywords import read_keyword_arguments
+from txndb.client.keywords import lock_timeout_of, read_keyword_arguments
 from txndb.client.loading import Loaders
 from txndb.client.modes import SessionDefaults, TransactionModes
 from txndb.client.placeholders import Parameters, place
 from txndb.client.prepared import PreparedStatements
+from txndb.client.queries import Query, query_text
 from txndb.client.routing import dialer_for
-from txndb.client.target import Route, Target, TargetName, parse_route, parse_target
+from txndb.client.target import Route, Target, TargetName, directory_hint, parse_route, parse_target
 from txndb.client.values import BYTEA_OID, adapt, text_bytes
 from txndb.client.waiting import Waiter
-from txndb.client.wire import NextChunk, RawResult, Wire
+from txndb.client.wire import NextChunk, OpenCopy, RawResult, Wire
 from txndb.errors.sqlstate import SqlState
 from txndb.pgwire import frontend
 from txndb.pgwire.backend import SAFE_TO_RESEND, NotificationResponse
 from txndb.text.lexical import code_start, without_comments
+from txndb.text.scripts import split_script
 
 BATCH_ROWS: Final = 256
 """The number of parameter rows that `executemany` sends before it waits for the responses. The responses to one batch
@@ -78,6 +80,7 @@ def read_arguments(
     memory: str | None = None,
     route: Route | None = None,
     compatibility: str | None = None,
+    timeout: float | None = None,
     **parameters: object,
 ) -> tuple[Target, ConnectOptions]:
     """Validate the arguments of `connect`, and return the target to connect to and the options of the session."""
@@ -100,6 +103,8 @@ def read_arguments(
     settings |= dict(parsed.settings) | dict(options or {})
     if compatibility is not None:
         settings["txndb.compatibility"] = compatibility
+    if timeout is not None:
+        settings["lock_timeout"] = lock_timeout_of(timeout)
     for text in (parsed.user, parsed.password, parsed.database, *settings, *settings.values()):
         text_bytes(text)
     if parsed.embedded:  # A new embedded database takes its versions from the mode.
@@ -127,6 +132,7 @@ class ProtocolSession:
         """The number of calls of `commit` and `rollback`."""
         self.cursor_numbers = itertools.count(1)
         self.closed = False
+        self.was_closed_cleanly = False
         self.lost = False
         self.reconnects = True
         self.loaders = Loaders()
@@ -139,7 +145,13 @@ class ProtocolSession:
     async def connect(target: Target, waiter: Waiter, connect_options: ConnectOptions) -> ProtocolSession:
         """Open a session to a target, starting its node if it is embedded."""
         dialer = await waiter.call(lambda: dialer_for(target), lambda unused: unused.close())
-        return await ProtocolSession.open(dialer, waiter, connect_options)
+        try:
+            return await ProtocolSession.open(dialer, waiter, connect_options)
+        except DatabaseError as error:
+            if not error.hint and (hint := directory_hint(target)):
+                error.hint = hint
+                error.add_note(f"HINT:  {hint}")
+            raise
 
     @staticmethod
     async def open(dialer: Dialer, waiter: Waiter, connect_options: ConnectOptions) -> ProtocolSession:
@@ -167,6 +179,7 @@ class ProtocolSession:
         if not self.closed:
             was_in_transaction = self.status == "T"
             self.closed = True
+            self.was_closed_cleanly = not self.wire.closed
             self.wire.close()
             await (waiter or self._waiter).call(self.dialer.close, lambda _: None)
             if was_in_transaction:
@@ -262,8 +275,8 @@ class ProtocolSession:
                 raise
             raise errors.unknown_outcome(error) from error
         if failed:
-            raise errors.InternalError(
-                "the transaction had failed and was rolled back", sqlstate=SqlState.IN_FAILED_SQL_TRANSACTION
+            raise errors.class_of(SqlState.IN_FAILED_SQL_TRANSACTION)(
+                "the transaction had failed and was rolled back"
             )
 
     async def rollback(self) -> None:
@@ -352,12 +365,14 @@ class ProtocolSession:
             return b"", 0
         return self.modes.begin_message, 1
 
-    async def run(self, sql: str, parameters: Parameters | None) -> list[RawResult]:
+    async def run(self, sql: Query, parameters: Parameters | None) -> list[RawResult]:
         """Run a statement (or several, if there are no parameters) and return all raw results.
 
         If `sql` contains a COMMIT and the connection is lost during the transaction, raise SQLSTATE 08007, as `commit`
         does: the transaction may or may not have committed.
         """
+        if type(sql) is not str:
+            sql = query_text(sql)
         text_bytes(sql)
         if self.status != "I" and _is_rollback(sql) and not self.wire.alive():
             self.lost = False
@@ -379,6 +394,30 @@ class ProtocolSession:
             elif answer.rows and (unknown := self.loaders.unknown_in(answer)):
                 await self._learn_types(unknown)
         return answers
+
+    async def run_without_begin(self, sql: str) -> list[RawResult]:
+        """Run a statement in the open transaction, or else as under autocommit."""
+        autocommit = self.modes.autocommit
+        self.modes.autocommit = True
+        try:
+            return await self.run(sql, None)
+        finally:
+            self.modes.autocommit = autocommit
+
+    async def run_script(self, script: Query) -> None:
+        """Commit the open transaction, and run each statement of a script as under autocommit, until one fails."""
+        text = query_text(script)
+        text_bytes(text)
+        if self.status != "I":
+            await self.commit()
+        for statement in split_script(text):
+            await self.run_without_begin(statement)
+        if self.status == "I":
+            self.modes.record_command("COMMIT")
+
+    def escape_percent(self, text: str) -> str:
+        """Prepare quoted text for a statement that has parameters."""
+        return text if self._options.paramstyle == "qmark" else text.replace("%", "%%")
 
     async def _learn_types(self, oids: list[int]) -> None:
         async def ask(sql: str) -> RawResult:
@@ -448,13 +487,13 @@ class ProtocolSession:
             answers += await self._roundtrip_on_any_node(begin + b"".join(batch) + frontend.SYNC, extra)
         return answers
 
-    async def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[RawResult]:
+    async def run_many(self, sql: Query, rows: Iterable[Parameters]) -> list[RawResult]:
         """Run a statement once for each row of parameters, all in one transaction. If autocommit is on and no
         transaction was open, commit afterward, or roll back after an error.
         """
         outside = self.status == "I"
         try:
-            answers = await self._run_batches(sql, rows)
+            answers = await self._run_batches(query_text(sql), rows)
         except BaseException:
             if self.modes.autocommit and outside and self.status != "I":
                 await self.rollback()
@@ -509,6 +548,39 @@ class ProtocolSession:
                 raise
         return await self.copy_in(sql, next_chunk)
 
+    async def begin_copy(self, sql: str) -> OpenCopy:
+        """Start a COPY in either direction. `abort_copy` must follow, and does nothing if the COPY has ended."""
+        wire = await self._ready_for_copy(sql)
+        try:
+            with self._track_loss(wire, wire.status != "I"):
+                copy = await wire.begin_copy(frontend.query(sql))
+        except errors.OperationalError as error:
+            if not self._absorb_if_not_run(error):
+                raise
+            return await self.begin_copy(sql)
+        if copy.takes_data:
+            self.modes.record_command("COPY")
+        return copy
+
+    async def send_copy_data(self, copy: OpenCopy, chunk: bytes) -> None:
+        with self._track_loss(self.wire, self.wire.status != "I"):
+            await self.wire.send_copy_data(copy, chunk)
+
+    async def finish_copy_in(self, copy: OpenCopy) -> None:
+        with self._track_loss(self.wire, self.wire.status != "I"):
+            await self.wire.finish_copy_in(copy)
+
+    async def receive_copy_data(self, copy: OpenCopy) -> bytes:
+        """Return the next chunk of a COPY's data, or nothing at the end."""
+        with self._track_loss(self.wire, self.wire.status != "I"):
+            while not copy.tag:
+                if data := await self.wire.read_copy_chunk(copy.reader):
+                    return data
+        return b""
+
+    async def abort_copy(self, copy: OpenCopy) -> None:
+        await self._end_copy(copy.reader)
+
     async def begin_copy_out(self, sql: str) -> CopyOut:
         """Start COPY … TO STDOUT. Return a handle for `read_copy_chunk` and for `end_copy_out`, which must follow."""
         wire = await self._ready_for_copy(sql)
@@ -536,8 +608,11 @@ class ProtocolSession:
 
         Otherwise do nothing, because garbage collection of an abandoned iterator may call this much later.
         """
+        await self._end_copy(copy.handle)
+
+    async def _end_copy(self, handle: object) -> None:
         wire = self.wire
-        if wire.is_copying(copy.handle):
+        if wire.is_copying(handle):
             with self._track_loss(wire, wire.status != "I"):
                 await wire.end_copy()
 

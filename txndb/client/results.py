@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from txndb.client import dataframes
-from txndb.client.attributes import ReplaceableProperty
-from txndb.client.errors import InterfaceError, ProgrammingError
+from txndb.client.errors import InterfaceError, ProgrammingError, warn
 from txndb.client.handover import HandedRows
 from txndb.client.loading import Loaders, load_row, load_rows, precision_and_scale
+from txndb.client.replaceable import ReplaceableProperty
 from txndb.client.rows import ResultHeader, RowFactory, RowFormat, RowMaker, row_format_of
 from txndb.client.wire import RawResult
 from txndb.pgwire.backend import Column
@@ -36,6 +37,8 @@ class ColumnDescription(NamedTuple):
 Description = tuple[ColumnDescription, ...]
 
 _COUNTED: Final = frozenset(("INSERT", "UPDATE", "DELETE", "SELECT", "COPY", "FETCH", "MOVE", "MERGE"))
+_LIBRARIES: Final = ("sqlalchemy", "pandas", "django")
+"""These pass on `lastrowid` for any driver, and get new keys from RETURNING themselves."""
 
 
 class ResultsConnection(Protocol):
@@ -54,6 +57,7 @@ class Results(Generic[C]):
 
     _encoding = "utf-8"
     """The factories in `psycopg.rows` decode the names in `pgresult` with this."""
+    _has_inserted = False
 
     def __init__(self, connection: C, row_format: RowFormat | None = None) -> None:
         self._row_format = row_format
@@ -68,7 +72,6 @@ class Results(Generic[C]):
         self._rowcount = -1
         self._tag = ""
         self.arraysize = 1
-        self.lastrowid = None
 
     @property
     def row_factory(self) -> RowFactory | None:
@@ -121,6 +124,18 @@ class Results(Generic[C]):
         """The command tag of the last statement, such as INSERT 0 1."""
         return self._tag
 
+    @ReplaceableProperty
+    def lastrowid(self) -> None:
+        """None, because rows have no ids. After an INSERT, reading this warns, lest the program store None as a key."""
+        reader = sys._getframe(2).f_globals.get("__name__", "")
+        if self._has_inserted and reader.partition(".")[0] not in _LIBRARIES:
+            warn("lastrowid is always None: write INSERT ... RETURNING id, and read the key with fetchone()")
+
+    @ReplaceableProperty
+    def closed(self) -> bool:
+        """Whether `close` was called on this cursor."""
+        return self._connection is None
+
     def _open(self) -> C:
         if self._connection is None:
             raise InterfaceError("the cursor is closed")
@@ -160,6 +175,8 @@ class Results(Generic[C]):
         answer = self._answers.pop(0)
         self._rows = answer.rows
         self._tag = answer.tag
+        if answer.tag[:6] == "INSERT":
+            self._has_inserted = True
         self._columns = answer.columns
         self._description = None
         self._make_row = None
@@ -179,6 +196,20 @@ class Results(Generic[C]):
         counts = [_count(answer.tag) for answer in answers]
         self._rowcount = sum(counts) if counts and min(counts) >= 0 else (-1 if counts else 0)
         self._tag = answers[-1].tag if answers else ""
+        self._has_inserted |= self._tag.startswith("INSERT")
+
+    def _hold_tag(self, tag: str) -> None:
+        self._tag = tag
+        self._rowcount = _count(tag)
+
+    @property
+    def _unread_count(self) -> int:
+        return len(self._rows) - self._at
+
+    def _hold_more(self, answer: RawResult) -> None:
+        """Make an answer to FETCH the result, and put the unread rows before its own."""
+        answer.rows = self._rows[self._at :] + answer.rows
+        self._hold([answer])
 
     def _close(self) -> None:
         self._forget()

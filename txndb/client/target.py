@@ -159,6 +159,19 @@ def _parse_name(target: TargetName | None, overrides: Pairs) -> Target:
         raise InterfaceError(f"{text!r} cannot be a directory: {error}") from None
 
 
+def directory_hint(target: Target) -> str:
+    """Return advice for a URL without a host, such as `txndb:///app.db`, whose database looks like a directory."""
+    name = target.database
+    if not target.omits_host or not (
+        "." in name or "/" in name or os.path.isdir(os.path.join(name, "engine"))
+    ):
+        return ""
+    return (
+        "Without a host, the URL names a server on this machine, unlike in SQLAlchemy. "
+        f"For an embedded database, pass only its directory: {name!r}."
+    )
+
+
 def parse_route(route: object) -> Route:
     """Validate the argument `route` of `connect`. A key of a subclass, such as an enum's member, loses its class."""
     match route:

@@ -8,6 +8,7 @@ matches functions that take `integer`. `docs/guides/python.md` has the table of 
 from __future__ import annotations
 
 import datetime
+import enum
 import ipaddress
 import json
 import time
@@ -110,6 +111,16 @@ def _multirange(value: Multirange[Any]) -> Adapted:
     return 0, b"{" + b",".join(_range(part)[1] or b"" for part in value) + b"}"
 
 
+def _enum(value: enum.Enum) -> Adapted:
+    """Encode a member by its name, as psycopg does. A member that is also a str or a number is sent as that instead."""
+    if value.name not in type(value).__members__:
+        raise DataError(
+            f"{value!r} is not a single member of its enum: pass its value",
+            sqlstate=SqlState.INVALID_TEXT_REPRESENTATION,
+        )
+    return _str(value.name)
+
+
 def _quoted(text: str) -> str:
     return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
 
@@ -140,6 +151,7 @@ _ADAPTERS: Final[dict[type, Callable[[Any], Adapted]]] = {
     Json: lambda value: (3802, _json(value.value)),
     Range: _range,
     Multirange: _multirange,
+    enum.Enum: _enum,
     list: _list,
     tuple: _list,
     type(None): lambda value: (0, None),
@@ -166,6 +178,7 @@ _NUMPY_ADAPTERS: Final[dict[str, Callable[[Any], Adapted]]] = {
     "timedelta64": _numpy_time,
 }
 """The adapters for NumPy's scalars. They are found by the names of the classes, so that NumPy need not be imported."""
+_MISSING_IN_PANDAS: Final = ("NAType", "NaTType")
 
 
 def adapt(value: object) -> Adapted:
@@ -182,6 +195,8 @@ def _inherited_adapter(value_type: type) -> Callable[[Any], Adapted]:
     for base in value_type.__mro__:
         if base in _ADAPTERS:
             return _ADAPTERS[base]
+        if base.__name__ in _MISSING_IN_PANDAS and base.__module__.partition(".")[0] == "pandas":
+            return _ADAPTERS[type(None)]
         if base.__module__ == "numpy" and base.__name__ in _NUMPY_ADAPTERS:
             return _NUMPY_ADAPTERS[base.__name__]
     raise NotSupportedError(

@@ -32,6 +32,7 @@ from txndb.client.errors import (
     from_fields,
     lost,
 )
+from txndb.client.notices import Notices
 from txndb.client.passwords import Login
 from txndb.client.transport import Transport
 from txndb.client.waiting import BLOCKING, Waiter
@@ -96,6 +97,19 @@ class RawResult:
         self.copy = ""
 
 
+class OpenCopy:
+    """A COPY in either direction that the server has begun. `tag` is set once it has succeeded."""
+
+    def __init__(self, reader: _ResultReader, response: backend.CopyResponse) -> None:
+        self.reader = reader
+        self.takes_data = response.direction == "G"
+        self.column_count = len(response.formats)
+
+    @property
+    def tag(self) -> str:
+        return self.reader.answers[-1].tag if self.reader.answers else ""
+
+
 class Wire:
     """A client's pgwire connection. It sends requests and reads responses, and knows nothing of cursors or
     transactions.
@@ -123,6 +137,8 @@ class Wire:
         """The password from PGPASSWORD or the password file, if the login has used one."""
         self.status = "I"
         self.notices: list[dict[str, str]] = []
+        self.offered_notices: Notices | None = None
+        """The notices that the program has last been given, if no request has been sent since."""
         self.notifications: list[backend.NotificationResponse] = []
         self.handed: deque[Any] = deque()
         """The rows of results that an embedded node has passed in memory instead of through the socket. Each
@@ -135,6 +151,8 @@ class Wire:
         """The reader of the COPY … TO STDOUT in progress, if any. Other requests are refused meanwhile, because they
         would receive the COPY's messages as their responses.
         """
+        self._is_copying_in = False
+        """Whether `_copying` belongs to a COPY … FROM STDIN from `begin_copy` instead, which waits for data."""
         self._watchdog: Watchdog[Any] | None = None
         self._checked_s = -math.inf
         self.is_suspect = False
@@ -266,6 +284,7 @@ class Wire:
     async def _send(self, data: bytes) -> None:
         if self._sock is None:
             raise lost("the connection is closed", SqlState.CONNECTION_DOES_NOT_EXIST)
+        self.offered_notices = None
         if self.caller is not None:
             self.caller.record()
         try:
@@ -471,18 +490,59 @@ class Wire:
     # COPY
 
     def must_be_free(self) -> None:
-        """Raise an error if the connection is busy with a partly read COPY … TO STDOUT."""
+        """Raise an error if the connection is busy with a COPY."""
         if self._copying is not None:
+            if self._is_copying_in:
+                raise ProgrammingError(
+                    "a COPY … FROM STDIN is being written on this connection: leave its block first"
+                )
             raise ProgrammingError(
                 "a COPY … TO STDOUT is being read on this connection: read it to its end, or close it, first"
             )
 
     async def end_copy(self) -> None:
-        """Cancel a partly read COPY … TO STDOUT, if there is one, and discard its remaining messages."""
+        """Cancel the unfinished COPY, if there is one, and discard its remaining messages."""
         reader = self._copying
         self._copying = None
-        if reader is not None:
+        if self._is_copying_in:
+            self._is_copying_in = False
+            await self._fail_copy(cancel=True)
+        elif reader is not None:
             await self._cancel_and_drain(reader)
+
+    async def begin_copy(self, data: bytes) -> OpenCopy:
+        """Send a COPY, and wait until it takes or sends data. The connection is busy until that has ended."""
+        self.must_be_free()
+        starter = _ResultReader(self, stop_at_copy=True)
+        starter.stop_at_copy_out = True
+        await self._exchange(data, starter)
+        if starter.error_fields is not None:
+            raise from_fields(starter.error_fields)
+        if starter.copy_response is None:
+            raise ProgrammingError("the statement is neither COPY … FROM STDIN nor COPY … TO STDOUT")
+        copy = OpenCopy(_ResultReader(self), starter.copy_response)
+        self._copying = copy.reader
+        self._is_copying_in = copy.takes_data
+        return copy
+
+    async def send_copy_data(self, copy: OpenCopy, chunk: bytes) -> None:
+        self._must_be_copying(copy.reader)
+        await self._send(frontend.copy_data(chunk))
+
+    async def finish_copy_in(self, copy: OpenCopy) -> None:
+        """Tell the server that the data is complete, and raise its error, if any."""
+        reader = self._must_be_copying(copy.reader)
+        self._copying = None
+        self._is_copying_in = False
+        await self._exchange(frontend.COPY_DONE, reader)
+        if reader.error_fields is not None:
+            raise from_fields(reader.error_fields)
+
+    def _must_be_copying(self, copy: object) -> _ResultReader:
+        reader = self._copying
+        if reader is None or reader is not copy:
+            raise ProgrammingError("the transaction of this COPY was rolled back")
+        return reader
 
     async def copy_in(self, data: bytes, next_chunk: NextChunk) -> RawResult:
         """Run one COPY … FROM STDIN statement with the chunks as its data."""
@@ -532,9 +592,7 @@ class Wire:
 
     async def read_copy_chunk(self, copy: object) -> bytes | None:
         """Return the next chunk of a COPY's data, or None at the end."""
-        reader = self._copying
-        if reader is None or reader is not copy:
-            raise ProgrammingError("the transaction of this COPY was rolled back")
+        reader = self._must_be_copying(copy)
         while True:
             message = await self._next_message()
             if type(message) is frontend.CopyData:
@@ -554,6 +612,10 @@ class _ResultReader:
     After an interrupt, `run` can be called again to continue. With `stop_at_copy`, reading also stops at
     CopyInResponse, so that the caller can send the data. Otherwise a COPY … FROM STDIN is aborted.
     """
+
+    copy_response: backend.CopyResponse | None = None
+    stop_at_copy_out = False
+    """Whether `stop_at_copy` also applies to CopyOutResponse."""
 
     def __init__(self, wire: Wire, stop_at_copy: bool = False) -> None:
         self._wire = wire
@@ -587,7 +649,9 @@ class _ResultReader:
         """Abort a COPY … FROM STDIN that the caller has no data for."""
         if self._data_wanted:
             self._data_wanted = False
-            await self._wire._send(frontend.copy_fail("this call cannot send COPY data; use copy_in"))
+            await self._wire._send(
+                frontend.copy_fail("this call cannot send COPY data; use copy_in or cursor.copy")
+            )
 
     def take(self, message: ServerMessage) -> bool:
         """Handle one message, and return True if the server now waits for input."""
@@ -624,8 +688,9 @@ class _ResultReader:
 
     def _copy(self, message: backend.CopyResponse) -> bool:
         self._answer.copy = message.direction
+        self.copy_response = message
         if message.direction != "G":
-            return False
+            return self.stop_at_copy and self.stop_at_copy_out
         if self.stop_at_copy:
             self.answers.append(self._answer)
             return True

@@ -4,13 +4,17 @@ Each class declares its SQLSTATE, and whether retrying the transaction may help 
 arguments. Ordinary errors in a user's statement are created with `sql_error(sqlstate, …)`, which returns a `SqlError`.
 Errors that txndb's own code needs to catch have their own classes. The attributes follow PostgreSQL's error fields
 (protocol chapter "Error and Notice Message Fields").
+
+Programs also find the driver's exception classes here, such as `UniqueViolation`, because psycopg has them in a module
+of this name.
 """
 
 from __future__ import annotations
 
+import importlib
 import logging
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, ClassVar, Self
 
 from txndb.errors.retry_causes import RetryCause
@@ -317,3 +321,11 @@ class ColumnarQueryError(ColumnarError):
 
 class ColumnarMemoryError(ColumnarError):
     """A DuckDB query ran out of memory, even with spilling to disk."""
+
+
+def __getattr__(name: str) -> Any:
+    """Import an exception class of the driver, or its function `lookup`, on first use (PEP 562)."""
+    if name == "lookup" or name[:1].isupper():
+        with suppress(KeyError):
+            return importlib.import_module("txndb.client.errors").exported(name)
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

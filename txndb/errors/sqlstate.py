@@ -196,6 +196,7 @@ class SqlState:
     SYSTEM_ERROR: Final = "58000"
     IO_ERROR: Final = "58030"
     UNDEFINED_FILE: Final = "58P01"
+    FILE_NAME_TOO_LONG: Final = "58P03"
 
     SNAPSHOT_TOO_OLD: Final = "72000"
 

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from txndb.text.lexical import QUOTED_OR_COMMENT, WORD, Piece, code_start, find_pieces
+from txndb.text.scripts import statement_spans
 
 VARIABLE: Final = r""":(?:\w+|'\w+'|"\w+")"""
 _PIECE: Final = re.compile(
@@ -30,21 +31,7 @@ def spans(text: str) -> tuple[list[tuple[int, int]], int]:
     Return the (start, end) offsets of each, without the semicolon, and the offset at which the unterminated remainder
     begins.
     """
-    found = []
-    start = depth = 0
-    previous = ""
-    for piece in pieces(text):
-        word = piece.text.lower()
-        if depth:
-            depth += (word == "case") - (word == "end")
-        elif word == "atomic" and previous == "begin":
-            depth = 1
-        elif word == ";":
-            if (first := code_start(text, start)) < piece.start:
-                found.append((first, piece.start))
-            start = piece.end
-        previous = word
-    return found, start
+    return statement_spans(text, pieces(text))
 
 
 def cut(text: str) -> tuple[list[str], str]:

@@ -13,12 +13,12 @@ from sqlalchemy.engine import AdaptedConnection
 
 from txndb import aio
 from txndb.client import Connection, Cursor
-from txndb.client.attributes import ReplaceableProperty
 from txndb.client.connection_state import session_of
 from txndb.client.placeholders import Parameters
 from txndb.client.protocol_session import ProtocolSession
+from txndb.client.queries import Query, query_text
+from txndb.client.replaceable import ReplaceableProperty
 from txndb.client.results import Row
-from txndb.client.rows import RowFactory, row_format_of
 from txndb.client.waiting import BLOCKING, Steps, finish
 
 T = TypeVar("T")
@@ -28,9 +28,9 @@ await_: Any = getattr(util, "await_", None) or vars(util)["await_only"]  # SQLAl
 class PooledCursor(Cursor):
     """The default cursor for SQLAlchemy, which buffers the whole result on the client."""
 
-    def execute(self, sql: str, parameters: Parameters | None = None) -> Self:
+    def execute(self, sql: Query, parameters: Parameters | None = None) -> Self:
         if parameters is not None and not parameters:  # the text may hold several statements
-            return super().execute(sql.replace("%%", "%"))
+            return super().execute(query_text(sql).replace("%%", "%"))
         return super().execute(sql, parameters)
 
     async def _async_soft_close(self) -> None:
@@ -49,9 +49,9 @@ class StreamingCursor(PooledCursor):
         self._held = connection.autocommit
         self._declared_in: int | None = None
 
-    def execute(self, sql: str, parameters: Parameters | None = None) -> Self:
+    def execute(self, sql: Query, parameters: Parameters | None = None) -> Self:
         hold = "WITH HOLD" if self._held else "WITHOUT HOLD"
-        super().execute(f"DECLARE {self.name} NO SCROLL CURSOR {hold} FOR {sql}", parameters)
+        super().execute(f"DECLARE {self.name} NO SCROLL CURSOR {hold} FOR {query_text(sql)}", parameters)
         self._declared_in = session_of(self._owner).ended_count
         return super().execute(f"FETCH 0 FROM {self.name}")  # for the description
 
@@ -87,6 +87,8 @@ def new_streaming_cursor(connection: Connection) -> StreamingCursor:
 class PooledConnection(Connection):
     """A connection in a SQLAlchemy pool. It never reconnects by itself."""
 
+    _cursor_class = PooledCursor
+
     def __init__(self, session: ProtocolSession) -> None:
         super().__init__(session)
         # Programs prepare a session when the pool makes it (SET search_path …), so the pool must see each new one.
@@ -110,10 +112,6 @@ class PooledConnection(Connection):
         """Return a server-side cursor."""
         return new_streaming_cursor(self)
 
-    def cursor(self, *, row_factory: RowFactory | None = None) -> Cursor:
-        self.must_be_open()
-        return PooledCursor(self, self._row_format if row_factory is None else row_format_of(row_factory))
-
 
 class AwaitingConnection(PooledConnection, AdaptedConnection):
     """A pooled connection that awaits instead of blocking. Its `driver_connection` is a `txndb.aio.Connection`."""
@@ -122,7 +120,7 @@ class AwaitingConnection(PooledConnection, AdaptedConnection):
         super().__init__(session)
         self._connection: Any = aio.Connection(session)
 
-    def _in_turn(self, steps: Steps[T]) -> T:
+    def in_turn(self, steps: Steps[T]) -> T:
         result: T = await_(self._connection.in_turn(steps))
         return result
 
