@@ -14,14 +14,17 @@ import pytest
 from prompt_toolkit.completion import CompleteEvent
 from prompt_toolkit.document import Document
 
+from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.postgres.reference import empty_database
 from tests.support.postgres.server import postgres_program
 from txndb.client import Connection, connect
 from txndb.shell.commands import dispatch
 from txndb.shell.completion import SqlCompleter
 from txndb.shell.display import Display
+from txndb.shell.names import INTERNAL_TABLES, UNLISTED_FUNCTIONS
 from txndb.shell.prompt import _history
 from txndb.shell.runner import Failed, Quit, Runner
+from txndb.sql.types.postgres_versions import POSTGRES_15
 
 Run = Callable[[str | bytes], tuple[str, str]]
 SCHEMA = """CREATE TABLE people (id INT PRIMARY KEY, name TEXT); COMMENT ON COLUMN people.name IS 'in full';
@@ -34,6 +37,16 @@ CREATE TABLE parts (kit INT, num INT, in_kit INT, in_no INT, PRIMARY KEY (kit, n
 def database(request: pytest.FixtureRequest) -> Iterator[Connection]:
     with connect(autocommit=True, compatibility=getattr(request, "param", "postgres15")) as conn:
         conn.execute(SCHEMA)
+        yield conn
+
+
+@pytest.fixture(scope="module")
+def with_routines() -> Iterator[Connection]:
+    """Yield a connection to another database, which also has a function and a procedure."""
+    with connect(autocommit=True) as conn:
+        conn.execute(SCHEMA)
+        conn.execute("CREATE FUNCTION doubled(n int) RETURNS int LANGUAGE sql AS 'SELECT 2 * n'")
+        conn.execute("CREATE PROCEDURE tidy_up() LANGUAGE sql AS 'DELETE FROM parts'")
         yield conn
 
 
@@ -183,14 +196,64 @@ def test_shell_restores_a_pg_dump_script(run: Run, postgres_url: str) -> None:
         ("\\h create tr|", ["trigger"]),
         ("\\wa|", ["\\watch"]),
         ("\\c def|", ["defaultdb"]),
+        ("SELECT jsonb_build_o|", ["jsonb_build_object"]),
+        ("SELECT id FROM people WHERE name = coale|", ["coalesce"]),
+        ("SELECT nextv|", ["nextval"]),
+        ("SELECT pg_catalog.jsonb_build_o|", ["pg_catalog.jsonb_build_object"]),
+        ("SELECT * FROM generate_se|", ["generate_series"]),
+        ("DELETE FROM generate_se|", []),
+        ("SELECT dou|", ["doubled"]),
+        ("DROP FUNCTION |", ["doubled"]),
+        ("CALL |", ["tidy_up"]),
+        ("\\sf dou|", ["doubled"]),
+        ("SELECT * FROM txndb_internal.nod|", ["txndb_internal.nodes"]),
+        ("SELECT leaseh| FROM txndb_internal.ranges", ["leaseholder"]),
     ],
 )
 def test_tab_completions_depend_on_the_surrounding_sql(
-    database: Connection, typed: str, offered: list[str]
+    with_routines: Connection, typed: str, offered: list[str]
 ) -> None:
-    completer = SqlCompleter(Runner(database, Display("csv", print), print, dispatch))
+    completer = SqlCompleter(Runner(with_routines, Display("csv", print), print, dispatch))
     found = completer.get_completions(Document(typed.replace("|", ""), typed.index("|")), CompleteEvent())
     assert [one.text for one in found] == offered
+
+
+def test_completion_knows_the_tables_and_functions_that_the_catalog_does_not_list(
+    database: Connection,
+) -> None:
+    virtual = LeaseWorld().node(1).sql.services.virtual
+    assert INTERNAL_TABLES.split() == sorted(
+        table.name for table in virtual.tables(POSTGRES_15, internal=True)
+    )
+    listed = {name for (name,) in database.execute("SELECT proname FROM pg_proc")}
+    assert {function.name for function in virtual.functions()} - listed <= set(UNLISTED_FUNCTIONS.split())
+
+
+def test_backslash_p_shows_the_statement_and_backslash_r_discards_it(run: Run) -> None:
+    output, messages = run("\\p\nSELECT 1\n  AS n \\p\n;\nDROP TABLE people \\r\n;\n\\p\nSELECT 2 m \\p \\g")
+    assert output == "Query buffer is empty.\nSELECT 1\n  AS n\nn\n1\nSELECT 1\n  AS n;\nSELECT 2 m\nm\n2\n"
+    assert messages == "Query buffer reset (cleared).\n"
+
+
+def test_backslash_cd_changes_the_directory_of_later_files(run: Run, tmp_path: Path) -> None:
+    (tmp_path / "a b").mkdir()
+    (tmp_path / "a b/inner.sql").write_text("\\echo inside")
+    output, messages = run("\\cd 'a b'\n\\i inner.sql\n\\cd missing")
+    assert output == "inside\n"
+    assert messages.startswith("a.sql:3: \\cd: missing: ")
+
+
+def test_backslash_errverbose_shows_all_fields_of_the_last_error(run: Run) -> None:
+    script = (
+        "\\errverbose\n\\set ON_ERROR_STOP off\nINSERT INTO people VALUES (7), (7);\nSELECT 1;\n\\errverbose"
+    )
+    messages = run(script)[1]
+    assert messages.startswith("There is no previous error.\n")
+    assert messages.endswith(
+        'ERROR:  23505: duplicate key value violates unique constraint "people_pkey"\n'
+        "DETAIL:  Key (id)=(7) already exists.\n"
+        "SCHEMA NAME:  public\nTABLE NAME:  people\nCONSTRAINT NAME:  people_pkey\n"
+    )
 
 
 def test_backslash_df_and_dx_list_functions_and_extensions(run):

@@ -29,12 +29,15 @@ from txndb.shell.sql_help import help_on
 from txndb.shell.statements import split_command
 
 _DBNAME: Final = re.compile(r"dbname=(?:'((?:[^'\\]|\\.)*)'|(\S+))")
+_ENDS_AT_NEXT_COMMAND: Final = re.compile(r"\\(?:p|print|r|reset)\b")
 
 
 def dispatch(runner: Runner, line: str) -> None:
     """Run one backslash command."""
     following = ""
-    if line.startswith("\\g"):  # As in `\gset \echo :total`, another command may follow.
+    if line.startswith("\\g") or _ENDS_AT_NEXT_COMMAND.match(
+        line
+    ):  # As in `\gset \echo :total`, another command may follow.
         own, following = split_command(line[1:])
         line = "\\" + own.strip()
     _run_command(runner, line)
@@ -61,7 +64,13 @@ def _run_command(runner: Runner, line: str) -> None:
     except OSError as error:
         runner.fail(f"{word}: {explain(error)}")
     except Error as error:
+        runner.last_error = format_error(error, "", verbose=True)
         runner.fail(format_error(error, ""))
+
+
+def _check_no_argument(argument: str) -> None:
+    if argument:
+        raise CommandError("too many arguments: expected none")
 
 
 def _quit(runner: Runner, argument: str) -> None:
@@ -112,8 +121,7 @@ def _tuples_only(runner: Runner, argument: str) -> None:
 
 
 def _align(runner: Runner, argument: str) -> None:
-    if argument:
-        raise CommandError("too many arguments: expected none")
+    _check_no_argument(argument)
     _pset(runner, "format unaligned" if runner.display.options.format == "table" else "format table")
 
 
@@ -170,6 +178,10 @@ def _include(runner: Runner, argument: str, *, relative: bool = False) -> None:
         runner.restriction = ""  # An aborted dump has not lifted its restriction.
 
 
+def _change_directory(runner: Runner, argument: str) -> None:
+    os.chdir(file_path(argument or "~", runner.variables))
+
+
 def _restrict(runner: Runner, argument: str) -> None:
     if not argument:
         raise CommandError("missing required argument: the restrict key")
@@ -190,6 +202,23 @@ def _encoding(runner: Runner, argument: str) -> None:
 
 
 # the current statement
+
+
+def _print(runner: Runner, argument: str) -> None:
+    _check_no_argument(argument)
+    text = runner.buffer.strip() or (runner.last and runner.last + ";")
+    runner.display.echo((text or "Query buffer is empty.") + "\n")
+
+
+def _reset(runner: Runner, argument: str) -> None:
+    _check_no_argument(argument)
+    runner.buffer = ""
+    runner.warn("Query buffer reset (cleared).\n")
+
+
+def _show_last_error(runner: Runner, argument: str) -> None:
+    _check_no_argument(argument)
+    runner.warn(runner.last_error or "There is no previous error.\n")
 
 
 def _edit(runner: Runner, argument: str) -> None:
@@ -317,6 +346,10 @@ COMMANDS: Final = {
     "\\copy": Command(copy, "TABLE FROM|TO FILE", "COPY with a file of this machine"),
     "\\i": Command(_include, "FILE", "run a file"),
     "\\ir": Command(partial(_include, relative=True), "FILE", "run a file beside the running script"),
+    "\\cd": Command(_change_directory, "[DIRECTORY]", "change the working directory"),
+    "\\p": Command(_print, "", "show the unfinished statement, or else the last one"),
+    "\\r": Command(_reset, "", "discard the unfinished statement"),
+    "\\errverbose": Command(_show_last_error, "", "show the last error with all its fields"),
     "\\e": Command(_edit, "[FILE]", "edit the statement or a file, and run it"),
     "\\ef": Command(definitions.edit_function, "[FUNCTION [LINE]]", "edit a function, or write a new one"),
     "\\g": Command(sending.send, "[(OPTIONS)] [FILE]", "run the statement, with these options of \\pset"),
@@ -337,6 +370,8 @@ _ALIASES: Final = {
     "\\dg": "\\du",
     "\\connect": "\\c",
     "\\edit": "\\e",
+    "\\print": "\\p",
+    "\\reset": "\\r",
     "\\out": "\\o",
     "\\include": "\\i",
     "\\COPY": "\\copy",

@@ -1,4 +1,4 @@
-"""Tab completion by cursor position: commands, files, tables, columns, join conditions, settings and keywords."""
+"""Tab completion by cursor position: commands, files, tables, columns, functions, joins, settings and keywords."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ class SqlCompleter(Completer):
         self._names = Names()
 
     def get_completions(self, document: Document, complete_event: CompleteEvent) -> Iterable[Completion]:
-        self._refresh()
+        self._refresh(document.text)
         text = document.text_before_cursor
         if command := split_command(text)[1]:
             return self._in_command(command.split() + [""] * text[-1].isspace(), complete_event)
@@ -101,9 +101,15 @@ class SqlCompleter(Completer):
             return _matching(word, sorted({rest.split()[0].lower() for rest in rests}))
         if name in ("\\i", "\\ir", "\\o", "\\e", "\\g", "\\gx") or words[-2].lower() in ("from", "to"):
             return PathCompleter(expanduser=True).get_completions(Document(word.lstrip("'")), event)
+        if name == "\\cd":
+            directories = PathCompleter(only_directories=True, expanduser=True)
+            return directories.get_completions(Document(word.lstrip("'")), event)
         name = name.removesuffix("+")
         if name == "\\dconfig":
             return _matching(word, self._names.settings)
+        if name.startswith(("\\df", "\\sf", "\\ef")):
+            own = [*self._names.objects.get("function", ()), *self._names.objects.get("procedure", ())]
+            return _matching(word, own + self._functions(word))
         if name in _LISTED_BY:
             return _matching(word, self._names.objects.get(_LISTED_BY[name], ()))
         choices = {
@@ -119,7 +125,15 @@ class SqlCompleter(Completer):
         )
 
     def _tables(self, word: str) -> list[str]:
-        return [name for name in self._names.tables if "." in word or not name.startswith("public.")]
+        hidden = ("public.",) if word else ("public.", "txndb_internal.")
+        return [name for name in self._names.tables if "." in word or not name.startswith(hidden)]
+
+    def _functions(self, word: str) -> list[str]:
+        """Return the functions if a name has been begun, since there are too many to list."""
+        hidden = ("public.", "pg_catalog.", "information_schema.")
+        return [
+            name for name in self._names.functions if word and ("." in word or not name.startswith(hidden))
+        ]
 
     def _expected(self, before: list[str], word: str, after: list[str]) -> tuple[Iterable[str], str]:
         """Return the object names and the space-separated keywords that could complete `word`.
@@ -132,13 +146,19 @@ class SqlCompleter(Completer):
         last = before[-1]
         if setting := self._in_setting(before):
             return setting
+        if before == ["call"]:
+            return self._names.objects.get("procedure", ()), ""
         if keywords := (_AFTER_FIRST if len(before) == 1 else _AFTER).get(last):
             return (), keywords
         if last in self._names.objects:
             return self._names.objects[last], ""
         clause = next((token for token in reversed(before) if token in _BEFORE_TABLE + _BEFORE_COLUMN), "")
         if last in _BEFORE_TABLE or (last, clause) == (",", "from") or (last == "on" and "index" in before):
-            return self._tables(word), "STDIN" if (before[0], last) == ("copy", "from") else ""
+            tables = self._tables(word)
+            if (before[0], last) == ("copy", "from"):
+                return tables, "STDIN"
+            may_call = last in ("from", "join", ",") and before[-2:] != ["delete", "from"]
+            return self._or_functions(word, tables) if may_call else tables, ""
         keywords = f"{_KEYWORDS} {_TYPES}" if before[0] in ("create", "alter") else _KEYWORDS
         if clause not in _BEFORE_COLUMN:
             return (), keywords
@@ -146,11 +166,18 @@ class SqlCompleter(Completer):
         joins = self._join_conditions(before) if clause == "on" and last in ("on", "and") else []
         if owner := word.rpartition(".")[0]:
             table = scope.get(_folded(owner))
-            return [*joins, *(f"{owner}.{name}" for name in table.columns.values())] if table else (), ""
+            return [
+                *joins,
+                *(f"{owner}.{name}" for name in table.columns.values()),
+            ] if table else self._functions(word), ""
         columns = [
             name for table in (scope or self._names.tables).values() for name in table.columns.values()
         ]
-        return joins + columns, keywords if word else ""
+        return self._or_functions(word, joins + columns), keywords if word else ""
+
+    def _or_functions(self, word: str, names: list[str]) -> list[str]:
+        """Return the names if one of them fits, and otherwise the functions, which would crowd them out."""
+        return names if list(_matching(word, names)) else self._functions(word)
 
     def _in_setting(self, before: list[str]) -> tuple[Iterable[str], str] | None:
         """Return the names and keywords that may follow in SET, RESET or SHOW, or None in another statement."""
@@ -204,14 +231,17 @@ class SqlCompleter(Completer):
                         found.append(" AND ".join(equalities))
         return found
 
-    def _refresh(self) -> None:
+    def _refresh(self, text: str) -> None:
         conn = self._runner.conn
-        if not self._runner.names_stale or conn.in_transaction:
+        if conn.in_transaction:
             return
-        self._names = Names()
         with suppress(Error):  # After an error, the next Tab tries again.
-            self._names.load(conn)
-            self._runner.names_stale = False
+            if self._runner.names_stale:
+                self._names = Names()
+                self._names.load(conn)
+                self._runner.names_stale = False
+            for name in re.findall(r"txndb_internal\.\w+", text.lower()):
+                self._names.load_internal_columns(conn, name)
         conn.rollback()  # With AUTOCOMMIT off, the queries began a transaction.
 
 

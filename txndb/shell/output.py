@@ -28,6 +28,11 @@ _encode_json: Final = msgspec.json.Encoder(decimal_format="number").encode
 
 TextRow = tuple[str | None, ...]
 
+_FIELD_LABELS: Final = {
+    **{"D": "DETAIL", "H": "HINT", "q": "QUERY", "W": "CONTEXT", "s": "SCHEMA NAME", "t": "TABLE NAME"},
+    **{"c": "COLUMN NAME", "d": "DATATYPE NAME", "n": "CONSTRAINT NAME"},
+}
+
 
 class PrintOptions(msgspec.Struct):
     """The options of \\pset."""
@@ -201,19 +206,24 @@ def _center(text: str, width: int) -> str:
     return " " * (missing // 2) + text + " " * (missing - missing // 2)
 
 
-def format_error(error: Error, sql: str) -> str:
-    """Format an error as psql does: the message, the line of `sql` with a caret, detail, hint, context and SQLSTATE."""
-    severity = error.fields.get("S", "ERROR")
-    out = [f"{severity}:  {error.message}"]
+def format_error(error: Error, sql: str, *, verbose: bool = False) -> str:
+    """Format an error as psql does: the message, the line of `sql` with a caret, detail, hint, context and SQLSTATE.
+
+    With `verbose`, the SQLSTATE comes first, and the names of the objects and the server's source line follow.
+    """
+    fields = error.fields | {"D": error.detail, "H": error.hint}
+    code = f"{error.sqlstate}: " if verbose and error.sqlstate else ""
+    out = [f"{fields.get('S', 'ERROR')}:  {code}{error.message}"]
     if 0 < error.position <= len(sql) + 1:
         out += _caret(sql, error.position)
-    if error.detail:
-        out.append(f"DETAIL:  {error.detail}")
-    if error.hint:
-        out.append(f"HINT:  {error.hint}")
-    if context := error.fields.get("W"):
-        out.append(f"CONTEXT:  {context}")
-    if error.sqlstate:
+    out += [
+        f"{_FIELD_LABELS[key]}:  {fields[key]}"
+        for key in ("DHqWstcdn" if verbose else "DHW")
+        if fields.get(key)
+    ]
+    if verbose and "F" in fields:
+        out.append(f"LOCATION:  {fields.get('R', '')}, {fields['F']}:{fields.get('L', '')}")
+    if error.sqlstate and not verbose:
         out.append(f"SQLSTATE: {error.sqlstate}")
     return "\n".join(out) + "\n"
 

@@ -44,6 +44,7 @@ class _PasswordFreeHistory(FileHistory):
 def _history() -> History:
     """Return the input history. It is kept in a file that only its owner can read, or else only in memory."""
     path = os.environ.get("TXNDB_HISTORY") or os.path.expanduser("~/.txndb_history")
+    path = os.path.abspath(path)  # The working directory may change.
     try:
         os.close(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600))
         if os.path.isfile(path):  # The path may name the null device.

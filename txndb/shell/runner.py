@@ -67,6 +67,8 @@ class Runner:
         self.buffer = ""
         """The text entered so far of a statement that has not been terminated yet."""
         self.last = ""
+        self.last_error = ""
+        r"""The most recent error of a statement, as `\errverbose` shows it."""
         self.script = Script(())
         self._dispatch = dispatch
         self._data_file: IO[bytes] | None = None
@@ -189,6 +191,7 @@ class Runner:
                     self.warn(f"{self.script.place(self._line)}{notice}\n")
             done = True
         except Error as error:
+            self.last_error = format_error(error, sql, verbose=True)
             self.fail(format_error(error, sql), sql.count("\n", 0, error.position))
         except BrokenPipeError:
             raise
