@@ -176,6 +176,9 @@ def test_cli_creates_verifies_and_restores_a_backup(tmp_path):
     ]
     run("backup", "restore", location, "--url", new)
     assert "42" in run("sql", new, "-e", 'TABLE "A b"')
+    for selection in ([], ["--table", "A b"]):
+        refused = CliRunner().invoke(main, ["backup", "restore", location, "--url", new, *selection])
+        assert "--into" in refused.output and "WITH" not in refused.output, refused.output
 
 
 def test_backup_into_another_clusters_location_requires_allow_other_cluster(one, other, tmp_path):

@@ -23,6 +23,14 @@ _POLL_S: Final = 0.5
 _SECRET_BYTES_MAX: Final = 4096
 _PROGRESS: Final = """SELECT phase, backup_streamed, backup_total, tablespaces_streamed, tablespaces_total
     FROM pg_stat_progress_basebackup WHERE pid = %s"""
+_FLAGS: Final = {
+    "WITH new_db_name = '…'": "with --database NAME --into NEW_NAME",
+    "WITH new_table_name = '…' or into_db = '…'": "with --table NAME --into DATABASE",
+    "WITH into_db = '…'": "use --table NAME --into DATABASE",
+    "WITH skip_missing_foreign_keys": "use --skip-missing-foreign-keys",
+    "WITH cluster_configuration, skip_unmatched_localities": "with --skip-unmatched-localities too",
+    "WITH allow_other_cluster.": "with --allow-other-cluster.",
+}
 
 _location = click.argument(
     "location", callback=lambda _c, _p, given: given if "://" in given else os.path.abspath(given)
@@ -108,6 +116,13 @@ def _describe(_name: str, kind: str, target: str, since: Any, until: Any, size: 
     )
 
 
+def _with_flags(advice: str) -> str:
+    """Replace the options of the SQL statement in the server's advice by those of the command."""
+    for options, flags in _FLAGS.items():
+        advice = advice.replace(options, flags)
+    return advice
+
+
 def _run(url: str | None, sql: str) -> None:
     try:
         with closing(open_target(url)) as conn, ThreadPoolExecutor(1) as pool:
@@ -121,9 +136,9 @@ def _run(url: str | None, sql: str) -> None:
             for row in work.result():
                 click.echo(_describe(*row) if len(row) > 1 else f"job {row[0]}")
             for notice in conn.notices:
-                click.echo(notice, err=True)
+                click.echo(_with_flags(notice), err=True)
     except Error as error:
-        fail(f"{error.message}. {error.hint}".strip(), 1)
+        fail(f"{error.message}. {_with_flags(error.hint)}".strip(), 1)
 
 
 def _run_alone(url: str | None, sql: str) -> None:
