@@ -240,7 +240,7 @@ class EmbeddedDialer:
 
     def check_not_inherited(self) -> None:
         """Raise `InterfaceError` if the node belongs to the parent process."""
-        if self.is_inherited:
+        if self._use is not None and self._use.is_inherited:  # Every statement comes here several times.
             raise InterfaceError(
                 "a connection to an embedded database cannot be used in a forked process; "
                 "to share a database, serve it with txndb start and connect in each process"
