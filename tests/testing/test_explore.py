@@ -132,7 +132,7 @@ def test_errors_in_a_task_group_are_judged_and_shown_one_by_one(world):
     last_statement = "COMMIT"
     assert world.explore(*program, faults=["disconnect_after_commit"], seeds=3).unknown
     last_statement = "SELECT 1 / 0"
-    assert "DataError: division by zero" in str(
+    assert "DivisionByZero: division by zero" in str(
         failure_of(world.explore, *program, faults=[], shrink_seconds=0)
     )
 
