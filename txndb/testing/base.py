@@ -16,10 +16,12 @@ from txndb.client.connection import Connection
 from txndb.sim.seeds import derive
 from txndb.testing.clients import CURRENT_CLIENT, Client, is_async, run_together
 from txndb.testing.connection_faults import ConnectionFaults, DisconnectPlan
+from txndb.testing.django_requests import keep_exceptions_apart
 from txndb.testing.errors import UsageError
 from txndb.testing.explore.explorer import Exploration, Explorer
 from txndb.testing.explore.plans import FAULTS, Planner
 from txndb.testing.explore.program import Function, Program
+from txndb.testing.explore.shrinker import ShrinkLimit
 from txndb.testing.explore.target import NodeFaults
 from txndb.testing.history import History
 from txndb.testing.interrupts import interrupts_preserved
@@ -60,6 +62,11 @@ class Cluster(ABC):
     @abstractmethod
     def now_s(self) -> float:
         """The seconds since the cluster was created."""
+
+    @property
+    @abstractmethod
+    def has_url(self) -> bool:
+        """Whether an application may be connecting with a driver of its own."""
 
     @abstractmethod
     def connect(self, node: int = 0, *, autocommit: bool = False) -> Connection:
@@ -119,6 +126,7 @@ class Cluster(ABC):
                 raise TypeError(
                     f"a client must be a function without parameters, not {type(function).__name__}"
                 )
+        keep_exceptions_apart()
         self._run_count += 1
         rng = derive(self.seed, "run", self._run_count)
 
@@ -149,6 +157,7 @@ class Cluster(ABC):
         allow: Iterable[str | type[BaseException]] = (),
         timeout: float = TIMEOUT_S,
         shrink_seconds: float = 20,
+        shrink_runs: int | None = None,
     ) -> Exploration:
         """Search for an interleaving and for faults that make a client or the invariant fail.
 
@@ -159,13 +168,14 @@ class Cluster(ABC):
         __tracebackhide__ = True
         program = Program(setup, clients, invariant, allow, timeout)
         planner = Planner(len(clients), operations, faults)
+        shrink_limit = ShrinkLimit.of(shrink_runs, shrink_seconds, is_repeatable=self.is_repeatable)
         if isinstance(seeds, int):
             rng = derive(self.seed, "seeds")
             seeds = [rng.randrange(1 << 31) for _ in range(seeds)]
         if self._engines:
             self.run(self._initialize_engines)
         with _clients_running():
-            return Explorer(self, program, shrink_seconds).explore(map(planner.draw, seeds))
+            return Explorer(self, program, shrink_limit).explore(map(planner.draw, seeds))
 
     # --- faults
 

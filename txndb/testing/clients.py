@@ -8,14 +8,15 @@ import sys
 import sysconfig
 import threading
 import traceback
-from collections.abc import Callable, Coroutine, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from concurrent.futures import Future
-from contextvars import ContextVar, copy_context
+from contextvars import Context, ContextVar, copy_context
 from functools import partial
 from os.path import dirname, join
 from random import Random
 from types import FrameType
 from typing import Any, Final, NamedTuple, TypeVar
+from weakref import WeakKeyDictionary
 
 from txndb.client.waiting import finish
 from txndb.testing.connection_faults import ConnectionFaults
@@ -75,7 +76,7 @@ class Client:
         """Call the function as this client, in a thread of its own."""
 
         def work() -> T:
-            CURRENT_CLIENT.set(self)
+            work_for(self)
             self._thread_id = threading.get_ident()
             with django_connections_of(self.name):
                 return function()
@@ -84,10 +85,7 @@ class Client:
 
     def source_line(self) -> SourceLine | None:
         """Return the innermost line of the application that this client is running."""
-        for frame in self._frames():
-            if is_application(frame.f_code.co_filename):
-                return SourceLine(frame.f_code.co_filename, frame.f_lineno)
-        return None
+        return _first_source_line(self._frames())
 
     def _frames(self) -> Iterator[FrameType]:
         """Yield the client's frames, beginning with the innermost."""
@@ -96,15 +94,72 @@ class Client:
         )
         if innermost is not None and (self._coroutine is None or CURRENT_CLIENT.get() is self):
             yield from (frame for frame, _ in traceback.walk_stack(innermost))
-        suspended = []
-        coroutine = self._coroutine
-        while frame := getattr(coroutine, "cr_frame", None):
-            suspended.append(frame)
-            coroutine = coroutine.cr_await
-        yield from reversed(suspended)
+        yield from _suspended_frames(self._coroutine)
 
 
 CURRENT_CLIENT: Final[ContextVar[Client | None]] = ContextVar("CURRENT_CLIENT", default=None)
+_CLIENTS_OF_THREADS: Final[WeakKeyDictionary[threading.Thread, Client | None]] = WeakKeyDictionary()
+"""The value of `CURRENT_CLIENT` in each thread, which other threads cannot read from its context."""
+
+
+class Sender(NamedTuple):
+    """The client that has written to a socket, and the line from which it did so."""
+
+    client: Client | None
+    source: SourceLine | None
+
+
+def work_for(client: Client | None) -> None:
+    """Attribute to a client what the calling thread does from now on, in the current context."""
+    CURRENT_CLIENT.set(client)
+    _CLIENTS_OF_THREADS[threading.current_thread()] = client
+
+
+def sender_in_thread(thread: threading.Thread) -> Sender:
+    """Return the client and the line for which a thread works. It must be the calling thread, or stand still."""
+    innermost = sys._current_frames().get(thread.ident or 0)
+    frames = [frame for frame, _ in traceback.walk_stack(innermost)] if innermost else []
+    if thread is threading.current_thread():
+        client = CURRENT_CLIENT.get()
+    else:
+        client = _client_of_anyio_worker(frames) or _CLIENTS_OF_THREADS.get(thread)
+    return _sender(client, frames)
+
+
+def sender_in_callback(callback: object) -> Sender:
+    """Return the client and the line of the event loop's callback that has just run, which may be a task's step."""
+    task = getattr(callback, "__self__", None)
+    frames = _suspended_frames(task.get_coro()) if isinstance(task, asyncio.Task) else []
+    return _sender(CURRENT_CLIENT.get(), frames)
+
+
+def _sender(client: Client | None, frames: Iterable[FrameType]) -> Sender:
+    return Sender(client, _first_source_line(frames) or (client.source_line() if client else None))
+
+
+def _client_of_anyio_worker(frames: Iterable[FrameType]) -> Client | None:
+    """AnyIO's threads run the functions of all clients, each in its caller's context."""
+    for frame in frames:
+        is_worker = frame.f_code.co_qualname == "WorkerThread.run"
+        if is_worker and isinstance(context := frame.f_locals.get("context"), Context):
+            return context.get(CURRENT_CLIENT)
+    return None
+
+
+def _first_source_line(frames: Iterable[FrameType]) -> SourceLine | None:
+    for frame in frames:
+        if is_application(frame.f_code.co_filename):
+            return SourceLine(frame.f_code.co_filename, frame.f_lineno)
+    return None
+
+
+def _suspended_frames(coroutine: Any) -> list[FrameType]:
+    """Return the frames of a coroutine and of those that it awaits, beginning with the innermost."""
+    frames = []
+    while frame := getattr(coroutine, "cr_frame", None):
+        frames.append(frame)
+        coroutine = coroutine.cr_await
+    return frames[::-1]
 
 
 def fulfill(future: Future[T], function: Callable[[], T]) -> None:

@@ -36,6 +36,7 @@ from txndb.testing import stallable
 from txndb.testing.base import Cluster
 from txndb.testing.clients import CURRENT_CLIENT
 from txndb.testing.contents import drop_all_objects
+from txndb.testing.django import django_database
 from txndb.testing.node_faults import RealFaults
 from txndb.testing.settings import NodeSettings
 from txndb.tools.localcluster import HOST, LocalCluster, LocalNode, free_port, wait_replicated
@@ -138,13 +139,11 @@ class RealCluster(Cluster):
     @property
     def django_database(self) -> dict[str, Any]:
         """An entry for Django's setting `DATABASES` that names every node."""
-        return {
-            "ENGINE": "django.db.backends.postgresql",
-            "NAME": "defaultdb",
-            "USER": "root",
-            "HOST": ",".join(HOST for _ in self._sql_ports),
-            "PORT": ",".join(map(str, self._sql_ports)),
-        }
+        return django_database([HOST] * len(self._sql_ports), self._sql_ports)
+
+    @property
+    def has_url(self) -> bool:
+        return True
 
     @property
     def now_s(self) -> float:

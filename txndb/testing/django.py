@@ -6,9 +6,20 @@ Nothing happens unless the application has imported and configured Django.
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
+
+
+def django_database(hosts: Sequence[str], ports: Sequence[int]) -> dict[str, Any]:
+    """Return an entry for Django's setting `DATABASES`."""
+    return {
+        "ENGINE": "django.db.backends.postgresql",
+        "NAME": "defaultdb",
+        "USER": "root",
+        "HOST": ",".join(hosts),
+        "PORT": ",".join(map(str, ports)),
+    }
 
 
 def _connections() -> list[Any]:

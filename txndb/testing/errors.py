@@ -11,6 +11,10 @@ class UsageError(RuntimeError):
     """A test uses its cluster in a way that cannot work. The message says what to do instead."""
 
 
+class UnrepeatableWarning(UserWarning):
+    """An exploration has passed, but one of its seeds ran differently when it was repeated."""
+
+
 class ClientStopped(BaseException):
     """Unwinds a client that is still running when its test has failed."""
 

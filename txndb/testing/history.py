@@ -19,6 +19,7 @@ class Event(NamedTuple):
     actor: str
     text: str
     source: SourceLine | None = None
+    is_statement: bool = False
 
 
 class History:
@@ -28,6 +29,7 @@ class History:
         self.is_recording = False
         self.has_ignored_failure = False
         """Whether a client has sent a failed transaction anything but a rollback."""
+        self.statement_count = 0
         self._now_s = now_s
         self._began_s = 0.0
         self._events: deque[Event] = deque(maxlen=EVENTS_MAX)
@@ -36,6 +38,7 @@ class History:
 
     def start(self, clients: Iterable[Client]) -> None:
         self._events.clear()
+        self.statement_count = 0
         self.has_ignored_failure = False
         self._connections.clear()
         self._clients = {client.name: client for client in clients}
@@ -46,9 +49,13 @@ class History:
         self.is_recording = False
         return list(self._events)
 
-    def add(self, actor: str, text: str, source: SourceLine | None = None) -> None:
+    def add(self, actor: str, text: str) -> None:
         if self.is_recording:
-            self._events.append(Event(self._now_s() - self._began_s, actor, text, source))
+            self._events.append(Event(self._now_s() - self._began_s, actor, text))
+
+    def add_statement(self, actor: str, sql: str, source: SourceLine | None) -> None:
+        self.statement_count += 1
+        self._events.append(Event(self._now_s() - self._began_s, actor, sql, source, is_statement=True))
 
     def client_of(self, connection: object, application_name: str) -> Client:
         """Return the client that is sending on a connection.

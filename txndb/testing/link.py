@@ -66,6 +66,8 @@ class Link:
         self._advance = advance
         self._filter = failures
         self.timeout_us = answer_timeout_us
+        self.on_input: Callable[[], None] | None = None
+        """Called when bytes or the end of the stream have arrived."""
         self._received = bytearray()
         self._ended = False
         self._closed = False
@@ -151,6 +153,8 @@ class Link:
                 self._received += self._filter.from_server(data)
             except ConnectionResetError:
                 self.close()
+        if self.on_input is not None:
+            self.on_input()
 
     def _reset(self) -> None:
         self._loop.call_at_us(self._loop.now_us + WIRE_US, self._take, b"", context=_NOWHERE)

@@ -13,6 +13,7 @@ Invariants:
 from __future__ import annotations
 
 import errno
+import re
 from collections import deque
 from collections.abc import Sequence
 from typing import Final, NoReturn
@@ -21,13 +22,15 @@ import msgspec
 
 from txndb.errors.sqlstate import SqlState
 from txndb.pgwire import backend, frontend
+from txndb.testing.clients import Sender
 from txndb.testing.connection_faults import ConnectionFaults
 from txndb.testing.history import History
-from txndb.testing.statements import ROWS_SHOWN, Statement, with_parameters
+from txndb.testing.statements import ROWS_SHOWN, Prepared, Statement
 from txndb.text.lexical import without_comments
 from txndb.tools.retryfilter import MessageSplitter, RetryFilter, ready_bytes
 from txndb.tools.transaction_blocks import TransactionBlock, commands_in
 
+_BEGIN: Final = re.compile("BEGIN;?")
 _STATUS_OF_READY: Final = {ready_bytes(status.encode()): status for status in "ITE"}
 
 
@@ -35,6 +38,8 @@ class _Request(msgspec.Struct):
     """The statements that one ReadyForQuery ends."""
 
     statements: list[Statement] = []
+    described: list[Prepared] = []
+    """The prepared statements whose descriptions are still to come."""
     is_simple: bool = False
     answered_count: int = 0
 
@@ -53,6 +58,8 @@ class Tap(RetryFilter):
 
     def __init__(self, faults: ConnectionFaults, history: History) -> None:
         super().__init__(faults.failures)
+        self.sender: Sender | None = None
+        """Who has sent the bytes that `from_client` gets next, if that is not the caller."""
         self._cluster_faults = faults
         self._disconnects = faults.disconnects
         self._history = history
@@ -63,13 +70,17 @@ class Tap(RetryFilter):
         self._is_watching = False
         """Until a fault or a history needs more, only the startup and the prepared statements are decoded."""
         self._application_name = ""
-        self._prepared: dict[str, frontend.Parse] = {}
-        self._bound: dict[str, str] = {}
+        self._prepared: dict[str, Prepared] = {}
+        self._bound: dict[str, tuple[Prepared, frontend.Bind]] = {}
         self._open_request = _Request()
         self._requests: deque[_Request] = deque()
         self._watched_block = TransactionBlock()
         """This follows every statement of a query string, whereas the filter's block follows only the first."""
         self._withheld = bytearray()
+
+    def watch(self) -> None:
+        """Decode all messages from the start, because the driver may describe a statement long before it runs it."""
+        self._is_watching = True
 
     # --- the client's side
 
@@ -92,13 +103,18 @@ class Tap(RetryFilter):
             case frontend.Startup():
                 self._application_name = message.parameters.get("application_name", "")
             case frontend.Parse():
-                self._prepared[message.name] = message
+                self._prepared[message.name] = Prepared(message.sql, message.param_oids)
+            case frontend.Describe(kind="S") if message.name in self._prepared:
+                self._open_request.described.append(self._prepared[message.name])
             case frontend.Bind() if message.statement in self._prepared:
-                self._bound[message.portal] = with_parameters(self._prepared[message.statement], message)
+                self._bound[message.portal] = self._prepared[message.statement], message
+            case frontend.Execute() if message.portal in self._bound:
+                prepared, bind = self._bound[message.portal]
+                self._on_statement(Statement(prepared.with_parameters(bind), prepared, bind.result_formats))
             case frontend.Execute():
-                self._on_statement(self._bound.get(message.portal, ""))
+                self._on_statement(Statement(""))
             case frontend.Query():
-                self._on_statement(message.sql)
+                self._on_statement(Statement(message.sql))
                 self._open_request.is_simple = True
                 self._close_request()
             case frontend.Sync() | frontend.FunctionCall():
@@ -108,15 +124,18 @@ class Tap(RetryFilter):
         self._requests.append(self._open_request)
         self._open_request = _Request()
 
-    def _on_statement(self, sql: str) -> None:
+    def _on_statement(self, statement: Statement) -> None:
+        sql = statement.sql
         commits = [self._watched_block.follow(command) for command in commands_in(sql)]
-        statement = Statement(sql, any(commits))
+        statement.commits = any(commits)
         self._open_request.statements.append(statement)
         faults = self._cluster_faults
         if self._history.is_recording:
-            client = self._history.client_of(self, self._application_name)
+            sender = self.sender
+            client = (sender and sender.client) or self._history.client_of(self, self._application_name)
             statement.actor = client.name
-            self._history.add(client.name, sql, None if sql == "BEGIN" else client.source_line())
+            source = sender.source if sender else client.source_line()
+            self._history.add_statement(client.name, sql, None if _BEGIN.fullmatch(sql) else source)
             own = self._history.faults_of(client)
             if own.spared_commits:
                 own.spared_commits -= statement.commits
@@ -177,6 +196,12 @@ class Tap(RetryFilter):
                 self._on_answered(self._requests.popleft())
             if not self._requests and not self._open_request.statements:
                 self._watched_block.on_ready(message.status)
+        elif request.described and isinstance(message, backend.ParameterDescription):
+            request.described[0].parameter_oids = message.oids
+        elif request.described and isinstance(message, backend.RowDescription):
+            request.described.pop(0).take_columns(message)
+        elif request.described and message == backend.Done("n"):
+            request.described.pop(0)
         elif request.statements:
             self._on_result(request, message)
 
@@ -185,6 +210,8 @@ class Tap(RetryFilter):
         match message:
             case backend.DataRow() if len(statement.rows) <= ROWS_SHOWN:
                 statement.rows.append(message.values)
+            case backend.RowDescription() if statement.prepared is not None:
+                statement.prepared.take_columns(message)
             case backend.CommandComplete():
                 statement.tag = message.tag
                 request.answered_count += 1

@@ -17,6 +17,7 @@ Invariants:
 4. Every injected fault adds a line to the event log, `story`.
 
 The clocks and sleeps of those clients are virtual too (`txndb.testing.virtual`), and those of other code are real.
+Other drivers reach the nodes through `postgres_url` (`txndb.testing.sockets`).
 The pytest plugin offers this class as the fixture `txndb_world`.
 """
 
@@ -27,9 +28,9 @@ import re
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import Future
 from contextvars import copy_context
-from functools import partial
+from functools import partial, wraps
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Concatenate, Final, ParamSpec, Self, TypeVar
 
 from txndb import aio
 from txndb.client.connection import Connection
@@ -49,17 +50,25 @@ from txndb.sim.trace import Trace
 from txndb.testing.base import Cluster
 from txndb.testing.clients import fulfill
 from txndb.testing.dialer import SimulatedDialer
+from txndb.testing.django import django_database
 from txndb.testing.errors import WorldError
 from txndb.testing.history import History
 from txndb.testing.link import Link
 from txndb.testing.node_faults import SimulatedFaults
 from txndb.testing.settings import NodeSettings
+from txndb.testing.sockets.addresses import HOST
+from txndb.testing.sockets.application import Application
+from txndb.testing.sockets.balancer import Balancer
+from txndb.testing.tap import Tap
+from txndb.testing.virtual.clocks import virtual_wall_clock
 from txndb.testing.virtual.event_loop import ClientLoop
 from txndb.testing.virtual.scheduler import STEP_US, Scheduler
 from txndb.testing.virtual.stdlib import virtual_stdlib
+from txndb.testing.virtual.threads import forget_executors
 from txndb.testing.virtual.waiters import TaskWaiter, ThreadWaiter
 
 T = TypeVar("T")
+P = ParamSpec("P")
 
 READY_BOUND_US: Final = 60_000_000
 ERROR_BOUND_US: Final = 5_000
@@ -88,6 +97,19 @@ class _FaultTrace(Trace):
             self._history.add("", re.sub(r"\bn(?=\d)", "node ", text.removeprefix("fault: ")))
 
 
+def _while_halted(
+    method: Callable[Concatenate[SimulatedCluster, P], None],
+) -> Callable[Concatenate[SimulatedCluster, P], None]:
+    """Keep a method that changes the nodes apart from the requests that arrive on sockets."""
+
+    @wraps(method)
+    def halted(cluster: SimulatedCluster, /, *args: P.args, **kwargs: P.kwargs) -> None:
+        with cluster._scheduler.halted():
+            method(cluster, *args, **kwargs)
+
+    return halted
+
+
 class SimulatedCluster(Cluster):
     """An in-process cluster for tests, which runs in virtual time and has methods to inject faults.
 
@@ -113,6 +135,7 @@ class SimulatedCluster(Cluster):
         self._node_count = nodes
         self._error_bound_us = error_bound_us
         self._settings = NodeSettings(compatibility, settings, limits)
+        self._application: Application | None = None
         self._boot(seed, RaftOptions(), real_periods=False)
 
     def _boot(self, seed: int, raft: RaftOptions, *, real_periods: bool) -> None:
@@ -141,6 +164,11 @@ class SimulatedCluster(Cluster):
             host.start()
             self._until_ready(host)
         self._until(self._replicated, "ranges have too few replicas")
+        if self._application is not None:
+            self._attach_port(self._application)
+
+    def _attach_port(self, application: Application) -> None:
+        application.port.attach(self._scheduler, Balancer(self._hosts, self._open_link, self._new_tap))
 
     def _replicated(self) -> bool:
         wanted = min(3, len(self._hosts))
@@ -164,6 +192,34 @@ class SimulatedCluster(Cluster):
     def story(self) -> list[str]:
         """The recent events, one line each with its virtual time."""
         return list(self._trace.story)
+
+    @property
+    def postgres_url(self) -> str:
+        """A URL for any PostgreSQL driver. As with a load balancer, its connections go to each serving node in turn."""
+        return self._url_for(0)
+
+    def node_url(self, node: int) -> str:
+        """One node's URL, for any PostgreSQL driver."""
+        return self._url_for(self._host(node).machine)
+
+    @property
+    def django_database(self) -> dict[str, Any]:
+        """An entry for Django's setting `DATABASES`, with the address of `postgres_url`."""
+        return django_database([HOST], [self._port_number_for(0)])
+
+    @property
+    def has_url(self) -> bool:
+        """Whether the test has asked for a URL, which it may have given to an application."""
+        return self._application is not None
+
+    def _url_for(self, node: int) -> str:
+        return f"postgresql://root@{HOST}:{self._port_number_for(node)}/defaultdb"
+
+    def _port_number_for(self, node: int) -> int:
+        if self._application is None:
+            self._application = Application()
+            self._attach_port(self._application)
+        return self._application.port.number_for(node)
 
     def connect(
         self,
@@ -209,6 +265,7 @@ class SimulatedCluster(Cluster):
 
     # --- faults
 
+    @_while_halted
     def partition(self, *groups: Sequence[int]) -> None:
         """Cut the network between groups of nodes; nodes not named are one more group."""
         named = [n for group in groups for n in group]
@@ -227,6 +284,7 @@ class SimulatedCluster(Cluster):
         self._note(f"partition {parts}")
         self._network.block(links)
 
+    @_while_halted
     def crash(self, node: int) -> None:
         """Cut a node's power. Its process ends, and unsynced writes may be lost."""
         host = self._host(node)
@@ -234,10 +292,12 @@ class SimulatedCluster(Cluster):
             host.note("lost power without a process")  # This loses a killed process's unsynced writes.
         host.power_off()
 
+    @_while_halted
     def kill(self, node: int) -> None:
         """Kill a node's process, as kill -9 does. Its machine stays up."""
         self._host(node).kill()
 
+    @_while_halted
     def restart(self, node: int) -> None:
         """Start a node again; returns when it serves."""
         host = self._host(node)
@@ -246,6 +306,7 @@ class SimulatedCluster(Cluster):
         host.start()
         self._until_ready(host)
 
+    @_while_halted
     def pause(self, node: int) -> None:
         """Stop a process as SIGSTOP does: nothing in it runs, its connections stay."""
         host = self._host(node)
@@ -253,6 +314,7 @@ class SimulatedCluster(Cluster):
             host.note("is paused")
             host.incarnation.pause()
 
+    @_while_halted
     def resume(self, node: int) -> None:
         """Resume a paused node."""
         host = self._host(node)
@@ -260,6 +322,7 @@ class SimulatedCluster(Cluster):
             host.note("is resumed")
             host.incarnation.resume()
 
+    @_while_halted
     def stall_disk(self, node: int) -> None:
         """Make a node's writes and syncs hang, until `resume_disk`, `restart` or `heal`. Its process keeps running."""
         host = self._host(node)
@@ -268,12 +331,14 @@ class SimulatedCluster(Cluster):
             for worker in host.env.workers:
                 worker.hang()
 
+    @_while_halted
     def resume_disk(self, node: int) -> None:
         """End the stall of a node's disk."""
         host = self._host(node)
         for worker in host.env.workers if host.env is not None else ():
             worker.resume()
 
+    @_while_halted
     def skew(self, node: int, offset_us: int) -> None:
         """Offset a node's wall clock. Beyond the error bound, data stays correct but real-time order may not (see
         `docs/reference/guarantees.md`).
@@ -282,6 +347,7 @@ class SimulatedCluster(Cluster):
         host.note(f"has its clock off by {offset_us} us")
         host.clock.jump(offset_us)
 
+    @_while_halted
     def heal(self) -> None:
         """End every fault; returns when all nodes serve."""
         self._note("heal")
@@ -297,6 +363,7 @@ class SimulatedCluster(Cluster):
                 host.start()
         self._until(lambda: all(host.ready for host in self._hosts), "nodes are not ready")
 
+    @_while_halted
     def validate(self) -> None:
         """Check the invariants of every running node; raises `InternalError`."""
         for host in self._hosts:
@@ -305,6 +372,14 @@ class SimulatedCluster(Cluster):
 
     def close(self) -> None:
         """Stop all nodes, which breaks any open connections."""
+        try:
+            if self._application is not None:
+                self._application.close()
+        finally:
+            self._application = None
+            self._stop_nodes()
+
+    def _stop_nodes(self) -> None:
         for host in self._hosts:
             host.kill()
         self._loop.dispose()
@@ -320,22 +395,39 @@ class SimulatedCluster(Cluster):
     # --- internals
 
     def run_event_loop(self, main: Callable[[], Coroutine[Any, Any, T]], timeout_s: float) -> T:
+        async def run_and_close_pools() -> T:
+            try:
+                return await main()
+            finally:
+                if self._application is not None:
+                    await self._application.close_pools()
+
         def run_loop() -> T:
             with asyncio.Runner(loop_factory=partial(ClientLoop, self._scheduler)) as runner:
-                return runner.run(main())
+                return runner.run(run_and_close_pools())
 
+        if self._application is not None:
+            self._application.renew_pools()
         result: Future[T] = Future()
-        with virtual_stdlib():
-            limit_s = timeout_s + READY_BOUND_US / 1e6
-            self._scheduler.run(partial(copy_context().run, fulfill, result, run_loop), limit_s)
+        try:
+            with virtual_stdlib(), virtual_wall_clock():
+                limit_s = timeout_s + READY_BOUND_US / 1e6
+                self._scheduler.run(partial(copy_context().run, fulfill, result, run_loop), limit_s)
+        finally:
+            forget_executors()
+            if self._application is not None:
+                self._application.on_end_of_run()
         return result.result()
 
     def start_thread(self, work: Callable[[], None]) -> None:
         self._scheduler.start_thread(work)
 
     def reset(self, seed: int) -> SimulatedFaults:
+        if self._application is not None:
+            self._application.renew_pools()
+            self._application.port.detach()
         self._scheduler.refusal = _EARLIER_CLUSTER
-        self.close()
+        self._stop_nodes()
         self._empty_pools()
         self._boot(seed, _EXPLORING_RAFT, real_periods=True)
         return SimulatedFaults(self._hosts, self._scheduler)
@@ -354,6 +446,9 @@ class SimulatedCluster(Cluster):
 
     def dial(self, node: int) -> Link:
         """Open a link to a node's pgwire server, or raise `OSError` if the node does not serve."""
+        return self._open_link(node, self._new_tap())
+
+    def _open_link(self, node: int, tap: Tap) -> Link:
         host = self._host(node)
         core = host.core
         if not host.ready or not isinstance(core, NodeCore):
@@ -363,7 +458,7 @@ class SimulatedCluster(Cluster):
             server = PgServer(core.node.new_session, process_ids=core.node.sql.services.new_process_id)
             server.quorum_error = core.node.health.quorum_error
             self._servers[node] = (host.boots, server)
-        return Link(host, server, partial(self._scheduler.sleep_us, STEP_US), self._new_tap())
+        return Link(host, server, partial(self._scheduler.sleep_us, STEP_US), tap)
 
     def _host(self, node: int) -> SimHost:
         if not 1 <= node <= len(self._hosts):

@@ -2,10 +2,13 @@
 
 import random
 from collections.abc import Callable
+from datetime import UTC, datetime
 from functools import partial
 from typing import NamedTuple
 
 import txndb
+from tests.support.client.other_drivers import sleep, through_driver
+from txndb.testing.explore.outcomes import is_lost_connection, sqlstate_of
 
 SCHEMA = """
     CREATE TABLE accounts (id int PRIMARY KEY, balance int);
@@ -14,6 +17,8 @@ SCHEMA = """
     INSERT INTO doctors VALUES (1, true), (2, true);
     CREATE TABLE users (email text);
     CREATE TABLE payments (request bigint);
+    CREATE TABLE seats (holder bigint, held_until timestamptz, tickets int);
+    INSERT INTO seats VALUES (NULL, '2000-01-01', 0);
 """
 
 
@@ -24,6 +29,13 @@ def setup(conn):
 
 def value(conn, sql, *parameters):
     return conn.execute(sql, parameters).fetchone()[0]
+
+
+def run_transaction(conn, work):
+    if isinstance(conn, txndb.Connection):
+        txndb.run_transaction(conn, work)
+    else:
+        conn.run_transaction(work)
 
 
 def draw_changes():
@@ -64,8 +76,8 @@ def transfer_with_retries(conn, fixed):
         try:
             add(conn, *changes[done])
             done += 1
-        except txndb.Error as error:
-            if error.sqlstate != "40001":
+        except Exception as error:
+            if sqlstate_of(error) != "40001":
                 raise
             conn.rollback()
             if fixed:
@@ -80,7 +92,7 @@ def go_off_call(conn, fixed):
         if value(conn, "SELECT count(*) FROM doctors WHERE on_call") > 1:
             conn.execute("UPDATE doctors SET on_call = false WHERE id = %s", (doctor,))
 
-    txndb.run_transaction(conn, work)
+    run_transaction(conn, work)
 
 
 def a_doctor_is_on_call(conn):
@@ -108,7 +120,9 @@ def pay_until_it_works(conn, fixed):
                 conn.execute("INSERT INTO payments VALUES (%s)", (request,))
             conn.commit()
             return
-        except txndb.OperationalError:
+        except Exception as error:
+            if not is_lost_connection(error) and sqlstate_of(error) != "40001":
+                raise
             conn.rollback()
 
 
@@ -124,13 +138,37 @@ def pay_and_send_receipt(conn, state, fixed):
         if not fixed:
             state.append(request)
 
-    txndb.run_transaction(conn, work)
+    run_transaction(conn, work)
     if fixed:
         state.append(request)
 
 
 def no_receipt_is_sent_twice(state):
     assert len(state) == len(set(state))
+
+
+def book_seat(conn, fixed):
+    """Hold the seat for three seconds, let the customer think, check the hold, charge the card and issue the ticket."""
+    customer = random.getrandbits(60)
+    hold = """UPDATE seats SET holder = %s, held_until = now() + '3 s'
+              WHERE held_until < now() AND tickets = 0 RETURNING holder"""
+    while not conn.execute(hold, (customer,)).fetchone():
+        is_sold = value(conn, "SELECT tickets FROM seats")
+        conn.commit()
+        if is_sold:
+            return
+        sleep(0.5)
+    conn.commit()
+    sleep(random.uniform(0, 4))
+    check = f"SELECT holder, held_until FROM seats {'FOR UPDATE' if fixed else ''}"
+    holder, held_until = conn.execute(check).fetchone()
+    if holder == customer and datetime.now(UTC) < held_until:
+        sleep(1)
+        conn.execute("UPDATE seats SET tickets = tickets + 1")
+
+
+def seat_is_sold_once(conn):
+    assert value(conn, "SELECT tickets FROM seats") <= 1
 
 
 class Bug(NamedTuple):
@@ -151,9 +189,13 @@ BUGS = {
     "statement retry": Bug(transfer_with_retries, money_is_conserved, "ERROR 40001", 2),
     "two transactions": Bug(transfer_in_two_transactions, money_is_conserved, "1 fault.\n", 2),
     "side effect": Bug(pay_and_send_receipt, no_receipt_is_sent_twice, "ERROR 40001", 2),
+    "expired hold": Bug(book_seat, seat_is_sold_once, "0 faults.\n", 3),
 }
 
 
-def explore(cluster, name, *, fixed, **options):
+def explore(cluster, name, *, fixed, driver="txndb", **options):
     bug = BUGS[name]
-    return cluster.explore(setup, [partial(bug.client, fixed=fixed)] * 3, bug.invariant, **options)
+    client = partial(bug.client, fixed=fixed)
+    if driver != "txndb":
+        client = through_driver(driver, cluster.postgres_url, client)
+    return cluster.explore(setup, [client] * 3, bug.invariant, **options)

@@ -2,26 +2,32 @@
 
 from __future__ import annotations
 
-import time
+import warnings
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
 
-from txndb.sim.delta_debugging import minimize
 from txndb.testing.contents import describe_any_object
-from txndb.testing.errors import ExplorationError, UsageError
-from txndb.testing.explore.plans import Operation, Plan
+from txndb.testing.errors import ExplorationError, UnrepeatableWarning, UsageError
+from txndb.testing.explore.plans import Plan
 from txndb.testing.explore.program import Program
 from txndb.testing.explore.report import describe_failure
+from txndb.testing.explore.shrinker import Shrinker, ShrinkLimit
 from txndb.testing.explore.target import Cluster
 from txndb.testing.explore.trial import Trial
 from txndb.testing.interrupts import interrupts_preserved
 
-_NOT_REPEATED: Final = (
-    "The same seed did not fail in this way again. The test depends on something else, such as a real clock, "
-    "os.urandom, or Python objects that the setup does not create anew."
+_OTHER_INFLUENCES: Final = (
+    "The test depends on something else, such as Python objects that the setup does not create anew, a thread that "
+    "was started outside the setup and the clients, or another server."
+)
+_NOT_REPEATED: Final = f"The same seed did not fail in this way again. {_OTHER_INFLUENCES}"
+_RAN_DIFFERENTLY: Final = f"The same seed ran differently the second time. {_OTHER_INFLUENCES}"
+_NO_STATEMENT: Final = (
+    "no statement of a client reached the cluster, so nothing was tested: let the clients use the cluster's "
+    "connections, engines or postgres_url, and not a database that the application chose when it was imported"
 )
 _FAILS_WITHOUT_OPERATIONS: Final = (
     "The invariant also fails when no client runs, so all operations were kept."
@@ -50,29 +56,55 @@ class Exploration(msgspec.Struct):
 class Explorer:
     """Explores one program on one cluster."""
 
-    def __init__(self, cluster: Cluster, program: Program, shrink_s: float) -> None:
+    def __init__(self, cluster: Cluster, program: Program, shrink_limit: ShrinkLimit) -> None:
         self._cluster = cluster
         self._program = program
-        self._shrink_s = shrink_s
+        self._shrink_limit = shrink_limit
 
     def explore(self, plans: Iterable[Plan]) -> Exploration:
         """Run the plans, and leave the database empty. Raise `ExplorationError` for the first that fails."""
         __tracebackhide__ = True
         self._require_empty_database()
-        exploration = Exploration()
         try:
-            for plan in plans:
-                trial = self.run(plan)
-                if trial.error is not None:
-                    smallest, remarks = self._shrink(trial)
-                    report = describe_failure(trial, smallest, exploration.seeds, remarks)
-                    raise ExplorationError(report, plan.seed, smallest.error)
-                exploration.add(trial)
+            return self._search(plans)
         finally:
             self._cluster.reset(self._cluster.seed)
+
+    def _search(self, plans: Iterable[Plan]) -> Exploration:
+        __tracebackhide__ = True
+        exploration = Exploration()
+        statement_count = 0
+        warm_up = trial = None
+        for plan in plans:
+            is_first = trial is None
+            trial = self.run(plan)
+            if is_first and self._simulates_application:
+                # It does some things only once, so a seed would run differently when it comes first.
+                warm_up = trial
+                trial = self.run(plan)
+            self._raise_if_failed(trial, exploration.seeds)
+            exploration.add(trial)
+            statement_count += trial.statement_count
+        if warm_up is not None and trial is not None:
+            self._raise_if_failed(warm_up, 0)
+            if self.run(trial.plan).events != trial.events:
+                warnings.warn(f"txndb: {_RAN_DIFFERENTLY}", UnrepeatableWarning, stacklevel=4)
         if not exploration.ok:
             raise UsageError(f"no operation succeeded in {exploration.seeds} seeds, so nothing was tested")
+        if not statement_count:
+            raise UsageError(_NO_STATEMENT)
         return exploration
+
+    @property
+    def _simulates_application(self) -> bool:
+        return self._cluster.is_repeatable and self._cluster.has_url
+
+    def _raise_if_failed(self, trial: Trial, passed_count: int) -> None:
+        __tracebackhide__ = True
+        if trial.error is not None:
+            smallest, remarks = self._shrink(trial)
+            report = describe_failure(trial, smallest, passed_count, remarks)
+            raise ExplorationError(report, trial.plan.seed, smallest.error)
 
     def run(self, plan: Plan) -> Trial:
         with interrupts_preserved():
@@ -90,66 +122,23 @@ class Explorer:
     def _shrink(self, trial: Trial) -> tuple[Trial, list[str]]:
         """Return the smallest run that fails in the same way, and remarks for its report."""
         remarks: list[str] = []
-        if self._shrink_s <= 0:
+        if self._shrink_limit.is_zero:
             return trial, remarks
-        shrinker = _Shrinker(self, trial, self._shrink_s)
-        if self._cluster.is_repeatable and self.run(trial.plan).signature != trial.signature:
-            remarks.append(_NOT_REPEATED)
+        shrinker = Shrinker(self.run, trial, self._shrink_limit)
+        if self._cluster.is_repeatable:
+            again = self.run(trial.plan)
+            if again.signature != trial.signature:
+                remarks.append(_NOT_REPEATED)
+            elif again.events != trial.events:
+                remarks.append(_RAN_DIFFERENTLY)
         if self.run(trial.plan._replace(operations=())).signature == trial.signature:
             remarks.append(_FAILS_WITHOUT_OPERATIONS)
             shrinker.remove_faults()
         else:
             shrinker.shrink()
-        return shrinker.smallest, remarks
-
-
-class _Shrinker:
-    """Leaves out faults, clients and operations for as long as the run fails in the same way."""
-
-    def __init__(self, explorer: Explorer, trial: Trial, limit_s: float) -> None:
-        self.smallest = trial
-        self._explorer = explorer
-        self._signature = trial.signature
-        self._deadline_s = time.monotonic() + limit_s
-        self._tried: set[Plan] = set()
-
-    def shrink(self) -> None:
-        previous = None
-        while self.smallest is not previous:
-            previous = self.smallest
-            if len(previous.started) < len(previous.plan.operations):
-                self._still_fails(previous.started)
-            self.remove_faults()
-            self._remove_clients()
-            minimize(self.smallest.started, self._still_fails)
-
-    def remove_faults(self) -> None:
-        operations = self.smallest.started
-
-        def fails_with(kept: Sequence[Operation]) -> bool:
-            return self._still_fails(
-                [operation if operation in kept else operation._replace(fault="") for operation in operations]
+        if shrinker.has_stopped_early:
+            remarks.append(
+                f"Shrinking stopped early, after {shrinker.run_count} runs. "
+                "A higher shrink_runs may give a shorter report."
             )
-
-        minimize([operation for operation in operations if operation.fault], fails_with)
-
-    def _remove_clients(self) -> None:
-        operations = self.smallest.started
-
-        def fails_with(kept: Sequence[int]) -> bool:
-            return self._still_fails([operation for operation in operations if operation.client in kept])
-
-        minimize(self.smallest.plan.clients, fails_with)
-
-    def _still_fails(self, operations: Sequence[Operation]) -> bool:
-        """Try the operations at their recorded times, and then as early as possible."""
-        hurried = [operation._replace(start_s=0) for operation in operations]
-        for candidate in (operations, hurried):
-            plan = self.smallest.plan._replace(operations=tuple(candidate))
-            if candidate and plan not in self._tried and time.monotonic() < self._deadline_s:
-                self._tried.add(plan)
-                trial = self._explorer.run(plan)
-                if trial.signature == self._signature:
-                    self.smallest = trial
-                    return True
-        return False
+        return shrinker.smallest, remarks

@@ -16,13 +16,18 @@ from txndb.testing.explore.outcomes import causes_of, sqlstate_of
 Function = Callable[..., Any]
 
 
+def is_generator(value: object) -> bool:
+    return inspect.isgenerator(value) or inspect.isasyncgen(value)
+
+
 class Step:
     """A user's function. Parameters with an `offered` name get that value, and one other gets a connection."""
 
-    def __init__(self, function: Function, offered: Sequence[str]) -> None:
+    def __init__(self, function: Function, offered: Sequence[str], *, may_yield: bool = False) -> None:
         self._function = function
-        self.is_async = is_async(function)
+        self._may_yield = may_yield
         named = function.func if isinstance(function, partial) else function
+        self.is_async = is_async(function) or (may_yield and inspect.isasyncgenfunction(named))
         self.name: str = getattr(named, "__name__", type(named).__name__)
         self._parameters = [
             parameter
@@ -49,6 +54,8 @@ class Step:
             else:
                 arguments.append(value)
         result = self._function(*arguments, **keywords)
+        if self._may_yield and is_generator(result):
+            return result
         if self.is_async:
             result = await result
         if inspect.iscoroutine(result):
@@ -56,7 +63,7 @@ class Step:
             raise UsageError(
                 f"{self.name}() returned a coroutine: await it in an `async def`, or use functools.partial"
             )
-        if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        if is_generator(result):
             raise UsageError(f"{self.name}() is a generator, so calling it runs nothing")
         return result
 
@@ -76,7 +83,9 @@ class Program:
             raise TypeError(
                 "clients must be a list with one function for each client, such as [transfer] * 3"
             )
-        self.setup = Step(partial(_run_script, setup) if isinstance(setup, str) else setup, [])
+        self.setup = Step(
+            partial(_run_script, setup) if isinstance(setup, str) else setup, [], may_yield=True
+        )
         self.clients = {number: Step(function, ["state"]) for number, function in enumerate(clients, 1)}
         self.invariant = None if invariant is None else Step(invariant, ["state", "outcomes"])
         self.timeout_s = timeout_s

@@ -13,11 +13,15 @@ from rich.cells import cell_len, chop_cells
 
 from txndb.testing.clients import SourceLine, is_application
 from txndb.testing.explore.plans import Plan
+from txndb.testing.explore.shortening import shorten
 from txndb.testing.explore.trial import Trial
 from txndb.testing.history import EVENTS_MAX, Event
 
 _TABLE_WIDTH: Final = 100
 _COLUMN_WIDTH_MIN: Final = 28
+_WORD_WIDTH_MAX: Final = 48
+"""Columns become as wide as their longest word, unless that is longer than this."""
+_INDENT: Final = "  "
 _TEXT_MAX: Final = 300
 
 
@@ -68,7 +72,9 @@ def _table(events: Sequence[Event]) -> Iterator[str]:
     actors = sorted({event.actor for event in events if event.actor}, key=lambda name: (len(name), name))
     if not actors:
         return
-    width = max(_COLUMN_WIDTH_MIN, _TABLE_WIDTH // len(actors))
+    word_widths = [len(_INDENT + word) for event in events if event.actor for word in _text_of(event).split()]
+    fitting_widths = [width for width in word_widths if width <= _WORD_WIDTH_MAX]
+    width = max(_COLUMN_WIDTH_MIN, _TABLE_WIDTH // len(actors), *fitting_widths)
 
     def row(time: str, cells: Sequence[str]) -> str:
         return " | ".join([f"{time:>6}", *(cell + " " * (width - cell_len(cell)) for cell in cells)]).rstrip()
@@ -87,15 +93,14 @@ def _table(events: Sequence[Event]) -> Iterator[str]:
             time = ""
 
 
-def _wrap(event: Event, width: int) -> list[str]:
-    text = " ".join(event.text.split())
+def _text_of(event: Event) -> str:
+    text = " ".join((shorten(event.text) if event.is_statement else event.text).split())
     if len(text) > _TEXT_MAX:  # The end of a statement has its conditions and locks.
         text = f"{text[: _TEXT_MAX // 2]} … {text[-_TEXT_MAX // 2 :]}"
     text = "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)
-    if event.source is not None:
-        text += f" [{_place(event.source)}]"
-    return [
-        part
-        for line in textwrap.wrap(text, width, subsequent_indent="  ")
-        for part in chop_cells(line, width)
-    ]
+    return text if event.source is None else f"{text} [{_place(event.source)}]"
+
+
+def _wrap(event: Event, width: int) -> list[str]:
+    lines = textwrap.wrap(_text_of(event), width, subsequent_indent=_INDENT, break_on_hyphens=False)
+    return [part for line in lines for part in chop_cells(line, width)]

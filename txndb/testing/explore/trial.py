@@ -11,6 +11,7 @@ import inspect
 import random
 import traceback
 from collections.abc import AsyncIterator, Callable, Coroutine
+from concurrent.futures import Future
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any, Final
@@ -19,6 +20,7 @@ from txndb.client.waiting import finish
 from txndb.errors.sqlstate import SqlState
 from txndb.testing.clients import Client, in_thread, is_application, run_together
 from txndb.testing.django import close_django_connections
+from txndb.testing.django_requests import keep_exceptions_apart
 from txndb.testing.errors import ClientStopped, UsageError, WorldError
 from txndb.testing.explore.outcomes import (
     Outcomes,
@@ -31,13 +33,13 @@ from txndb.testing.explore.outcomes import (
     sqlstate_of,
 )
 from txndb.testing.explore.plans import NODE_FAULTS, Operation, Plan, draw_connection_faults
-from txndb.testing.explore.program import Program, Step
+from txndb.testing.explore.program import Program, Step, is_generator
 from txndb.testing.explore.target import Cluster
 from txndb.testing.history import Event
 from txndb.testing.interrupts import ends_the_test
 
 INVARIANT: Final = "the invariant"
-_PHASES: Final = 3
+_PHASES: Final = 4
 _SETTLE_S: Final = 1.0
 """The time that healed nodes get to finish the commits whose clients have left."""
 _STALE_CONNECTIONS_MAX: Final = 20
@@ -54,6 +56,7 @@ class Trial:
         self.error: BaseException | None = None
         self.culprit = "a client"
         self.events: list[Event] = []
+        self.statement_count = 0
         self.started: list[Operation] = []
         """The operations that have begun, with their actual times."""
         self._cluster = cluster
@@ -81,12 +84,42 @@ class Trial:
     async def _run_phases(self) -> None:
         program = self._program
         random.seed(self.plan.seed)
-        self._values["state"] = await self._run_alone("the setup", program.setup)
+        is_set_up: Future[None] = Future()
+        is_tested: Future[None] = Future()
+        setup = Client("the setup")
+        lifetime = asyncio.create_task(
+            self._run_as(setup, program.setup, partial(self._set_up_and_tear_down, is_set_up, is_tested))
+        )
+        try:
+            await run_together({setup: _until_set_up(lifetime, is_set_up)}, program.timeout_s)
+            await self._test()
+        finally:
+            is_tested.set_result(None)
+        try:
+            await run_together({setup: _result_of(lifetime)}, program.timeout_s)
+        except Exception:
+            if self.error is None:  # After a failure, clients that are still running may be in its way.
+                raise
+
+    async def _set_up_and_tear_down(self, is_set_up: Future[None], is_tested: Future[None]) -> None:
+        """Call the setup. If it yields, continue it after the test, in the same thread or task."""
+        step = self._program.setup
+        async with self._connection_for(step, 0) as connection:
+            result = await step.call(connection, self._values)
+            generator = result if is_generator(result) else None
+            self._values["state"] = result if generator is None else await _next_of(generator)
+            await _end_transaction(connection)
+            if generator is not None:
+                is_set_up.set_result(None)
+                await _complete(asyncio.wrap_future(is_tested) if step.is_async else is_tested.result())
+                await _next_of(generator)
+
+    async def _test(self) -> None:
         try:
             await self._run_clients()
-            if program.invariant is not None:
+            if self._program.invariant is not None:
                 self.culprit = INVARIANT
-                await self._check(program.invariant)
+                await self._check(self._program.invariant)
         except asyncio.CancelledError:
             raise
         except BaseException as error:  # The exception of `pytest.fail` is no `Exception`.
@@ -99,19 +132,19 @@ class Trial:
             return await client.run_as_task(work())
         return await client.run_as_thread(self._cluster.start_thread, lambda: finish(work()))
 
-    async def _run_alone(self, name: str, step: Step) -> Any:
+    async def _run_invariant(self, step: Step) -> Any:
         async def work() -> Any:
             async with self._connection_for(step, 0) as connection:
                 return await self._call(step, connection)
 
-        client = Client(name)
+        client = Client(INVARIANT)
         (result,) = await run_together({client: self._run_as(client, step, work)}, self._program.timeout_s)
         return result
 
     async def _check(self, invariant: Step) -> None:
         for attempts_left in reversed(range(_STALE_CONNECTIONS_MAX)):
             try:
-                result = await self._run_alone(INVARIANT, invariant)
+                result = await self._run_invariant(invariant)
                 break
             except Exception as error:
                 if not (attempts_left and self._has_node_fault and is_lost_connection(error)):
@@ -134,13 +167,13 @@ class Trial:
     async def _call(self, step: Step, connection: Any) -> Any:
         """Call a function, and end the transaction that it has left open on its connection."""
         result = await step.call(connection, self._values)
-        if connection is not None and not connection.closed:
-            await _complete(connection.commit() if connection.status == "T" else connection.rollback())
+        await _end_transaction(connection)
         return result
 
     # --- the clients
 
     async def _run_clients(self) -> None:
+        keep_exceptions_apart()
         cluster = self._cluster
         work = {}
         for number in self.plan.clients:
@@ -154,6 +187,7 @@ class Trial:
         finally:
             self._is_over = True
             self.events = cluster.history.stop()
+            self.statement_count = cluster.history.statement_count
             await in_thread(cluster.start_thread, self._heal)
 
     def _heal(self) -> None:
@@ -236,6 +270,25 @@ def _clear_frames(error: BaseException) -> None:
     for member in (error, *leaves_of(error)):
         for related in causes_of(member) + contexts_of(member):
             traceback.clear_frames(related.__traceback__)
+
+
+async def _end_transaction(connection: Any) -> None:
+    if connection is not None and not connection.closed:
+        await _complete(connection.commit() if connection.status == "T" else connection.rollback())
+
+
+async def _next_of(generator: Any) -> Any:
+    return await anext(generator, None) if inspect.isasyncgen(generator) else next(generator, None)
+
+
+async def _until_set_up(lifetime: asyncio.Task[Any], is_set_up: Future[None]) -> None:
+    await asyncio.wait([lifetime, asyncio.wrap_future(is_set_up)], return_when=asyncio.FIRST_COMPLETED)
+    if lifetime.done():
+        lifetime.result()
+
+
+async def _result_of(task: asyncio.Task[Any]) -> Any:
+    return await task
 
 
 async def _complete(result: object) -> None:

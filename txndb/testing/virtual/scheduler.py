@@ -18,15 +18,16 @@ import sys
 import threading
 import time
 import traceback
+from _thread import allocate_lock
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from queue import Empty, SimpleQueue
-from typing import Final
+from typing import Final, Protocol
 
 from txndb.sim.machine.loop import VirtualLoop
 from txndb.sim.seeds import derive
-from txndb.testing.clients import is_application
+from txndb.testing.clients import Sender, is_application, sender_in_thread
 from txndb.testing.errors import ClientStopped, UsageError, WorldError
 
 STEP_US: Final = 1_000
@@ -41,13 +42,18 @@ _YOUNG_COLLECTION_STEPS: Final = 1_000
 _FULL_COLLECTION_STEPS: Final = 10_000
 _STOPS_MAX: Final = 100
 """A client that swallows `ClientStopped` this often is left waiting forever."""
+_EXIT_S: Final = 1.0
+"""The real time that a finished thread gets to free its thread-local objects, which may close connections."""
+_QUEUE: Final = SimpleQueue
+"""`virtual.stdlib` replaces the name of this class."""
 _SECOND_THREAD: Final = (
     "another thread is using this simulated cluster, and real threads would make it unrepeatable: "
     "start concurrent clients with its method run(), or use txndb_cluster"
 )
 _BLOCKED: Final = (
     "a client is blocked outside the simulation, so no other client can run. If it waits for a lock or a shared "
-    "connection, create that in the setup or in a client. It waits here:\n"
+    "connection, create that in the setup or in a client. If it is a server, start it before run() or explore(). "
+    "It waits here:\n"
 )
 _SPINNING: Final = (
     "a client keeps computing without sleeping or reaching the cluster, so no virtual time passes and no other client "
@@ -55,57 +61,126 @@ _SPINNING: Final = (
 )
 
 Condition = Callable[[], bool]
+Wake = Callable[[bool], None]
+"""Ends a wait in C code. The argument says whether the thread must stop, in which case its wait should fail."""
 
 
-class ClientThread(threading.Thread):
-    """A thread that runs only in the turns that its scheduler gives it."""
+class Sockets(Protocol):
+    """The real sockets through which an application uses the simulation. See `txndb.testing.sockets.port`."""
 
-    def __init__(self, scheduler: Scheduler, work: Callable[[], None]) -> None:
-        super().__init__(name="txndb-client", daemon=True)
+    has_input: bool
+
+    def exchange(self) -> None: ...
+    def submit(self, find_sender: Callable[[], Sender] | None) -> None: ...
+    def release_answers(self) -> None: ...
+    def leads_here(self, descriptor: int) -> bool: ...
+    def reset_connection(self, descriptor: int) -> bool: ...
+
+
+class ClientThread:
+    """A thread that runs only in the turns that its scheduler gives it.
+
+    `thread` is one that the application is about to start, and whose method `run` it has replaced with this one's.
+    """
+
+    def __init__(
+        self, scheduler: Scheduler, work: Callable[[], None], thread: threading.Thread | None = None
+    ) -> None:
         self.scheduler = scheduler
+        self.is_adopted = thread is not None
+        self.thread = thread or threading.Thread(target=self.run, name="txndb-client", daemon=True)
         self.can_resume: Condition = lambda: True
         self.is_done = False
+        self.must_stop = False
         self._work = work
-        self._must_stop = False
-        self._turn_begins: SimpleQueue[None] = SimpleQueue()
-        self._turn_ends: SimpleQueue[None] = SimpleQueue()
+        self._wake: Wake | None = None
+        """This is set while the thread waits in C code, without the turn."""
+        self._has_turn = False
+        self._turn_lock = allocate_lock()
+        self._turn_begins: SimpleQueue[None] = _QUEUE()
+        self._turn_ends: SimpleQueue[None] = _QUEUE()
+
+    def start(self) -> None:
+        self.thread.start()
 
     def run(self) -> None:
         _local.client = self
         try:
             with suppress(ClientStopped):
-                self.suspend(self.can_resume)
+                if self.is_adopted:
+                    self._await_turn()
+                else:
+                    self.suspend(self.can_resume)
                 self._work()
         finally:
             _local.client = None
             self.is_done = True
-            self._turn_ends.put(None)
+            self._end_turn(self.can_resume, None)
 
     def suspend(self, until: Condition) -> None:
         """End this thread's turn, and wait for the next one."""
-        self.can_resume = until
-        self._turn_ends.put(None)
+        if self._has_turn:
+            self.scheduler.submit_input_of(self.thread)
+        self._end_turn(until, None)
+        self._await_turn()
+
+    def _await_turn(self) -> None:
         self._turn_begins.get()
-        if self._must_stop:
+        if self.must_stop:
             raise ClientStopped
+
+    def end_blocked_turn(self, until: Condition, wake: Wake) -> bool:
+        """End the turn from outside, because the thread waits in C code. Return False if it did not have the turn."""
+        return self._end_turn(until, wake)
+
+    def _end_turn(self, until: Condition, wake: Wake | None) -> bool:
+        with self._turn_lock:
+            had_turn = self._has_turn
+            if had_turn or wake is None:
+                self.can_resume = until
+            if had_turn:
+                self._has_turn = False
+                self._wake = wake
+                self._turn_ends.put(None)
+            elif wake is None and self._wake is not None:
+                # A thread outside the simulation has sent the request, so this one needs both ways of waking.
+                self._wake = partial(self._wake_both, self._wake)
+            return had_turn
+
+    def _wake_both(self, wake: Wake, must_stop: bool) -> None:
+        wake(must_stop)
+        self._turn_begins.put(None)
 
     def give_turn(self) -> None:
         """Let this thread run, and wait until its turn ends."""
         began_s = time.monotonic()
         try:
-            if self.ident is None:
-                self.start()
-            else:
-                self._turn_begins.put(None)
+            self._begin_turn()
             self._await_end_of_turn()
         except BaseException:
-            self.is_done = self._must_stop = True
+            self.is_done = self.must_stop = True
             self._turn_begins.put(None)
-            if self.ident and time.monotonic() - began_s > _LONG_TURN_S:
+            if self.thread.ident and time.monotonic() - began_s > _LONG_TURN_S:
                 ctypes.pythonapi.PyThreadState_SetAsyncExc(
-                    ctypes.c_ulong(self.ident), ctypes.py_object(ClientStopped)
+                    ctypes.c_ulong(self.thread.ident), ctypes.py_object(ClientStopped)
                 )
             raise
+        if self.is_done:
+            self.thread.join(_EXIT_S)
+        if self.is_done or self._wake is not None:
+            self.scheduler.submit_input_of(self.thread)
+
+    def _begin_turn(self) -> None:
+        with self._turn_lock:
+            wake = self._wake
+            self._wake = None
+            self._has_turn = True
+        if wake is not None:
+            wake(self.must_stop)
+        elif self.thread.ident is None:
+            self.start()
+        else:
+            self._turn_begins.put(None)
 
     def _await_end_of_turn(self) -> None:
         limit_s = time.process_time() + SPINNING_S
@@ -113,7 +188,7 @@ class ClientThread(threading.Thread):
             used_s = time.process_time()
             with suppress(Empty):
                 return self._turn_ends.get(timeout=BLOCKED_S)
-            frame = sys._current_frames().get(self.ident or 0)
+            frame = sys._current_frames().get(self.thread.ident or 0)
             is_idle = time.process_time() - used_s < _IDLE_SHARE * BLOCKED_S
             if frame is not None and (is_idle or time.process_time() > limit_s):
                 stack = traceback.extract_stack(frame)
@@ -125,7 +200,7 @@ class ClientThread(threading.Thread):
 
     def stop(self) -> None:
         """Unwind this thread, by raising `ClientStopped` wherever it waits."""
-        self._must_stop = True
+        self.must_stop = True
         for _ in range(_STOPS_MAX):
             if self.is_done:
                 return
@@ -161,6 +236,22 @@ class _Local(threading.local):
 _local: Final = _Local()
 
 
+def current_thread() -> ClientThread | None:
+    """Return the calling thread, if that is a client's."""
+    return _local.client
+
+
+@contextmanager
+def outside_the_simulation() -> Iterator[None]:
+    """Let the calling client keep its turn, and wait in real time."""
+    client = _local.client
+    _local.client = None
+    try:
+        yield
+    finally:
+        _local.client = client
+
+
 def current_scheduler() -> Scheduler | None:
     """Return the scheduler of the calling thread, if that is a client's."""
     return _local.client.scheduler if _local.client else None
@@ -172,16 +263,23 @@ class Scheduler:
     def __init__(self, loop: VirtualLoop, seed: int) -> None:
         self.refusal = ""
         """Why the simulation can no longer be used, if that is so."""
-        self._loop = loop
+        self.sockets: Sockets | None = None
+        """This is set once the test has asked for a URL."""
+        self.loop = loop
+        self.entropy = derive(seed, "entropy")
+        """The source of the clients' `os.urandom`."""
         self._seed = seed
         self._rng = derive(seed, "turns")
         self._threads: list[ClientThread] = []
-        self._unstarted: list[Callable[[], None]] = []
+        self._unstarted: list[ClientThread] = []
+        self._running: ClientThread | None = None
         self._in_use = threading.RLock()
+        self._advancing = threading.RLock()
+        """The thread that serves the sockets takes only this lock, and only for one step, so others wait for it."""
 
     @property
     def now_s(self) -> float:
-        return self._loop.now_us / 1e6
+        return self.loop.now_us / 1e6
 
     @contextmanager
     def exclusive(self) -> Iterator[None]:
@@ -194,16 +292,44 @@ class Scheduler:
         if self._threads or not self._in_use.acquire(blocking=False):
             raise UsageError(_SECOND_THREAD)
         try:
-            yield
+            with self._advancing:
+                yield
         finally:
             self._in_use.release()
 
+    @contextmanager
+    def halted(self) -> Iterator[None]:
+        """Keep the thread that serves the sockets from advancing the simulation. During a `run` it never does."""
+        with nullcontext() if self._threads else self._advancing:
+            yield
+
+    def advance_unless_running(self, is_needed: Condition) -> bool:
+        """Advance by one step for a request from outside. Return False if another thread is using the simulation."""
+        if not self._advancing.acquire(blocking=False):
+            return False
+        try:
+            if is_needed():
+                self._advance(STEP_US)
+        finally:
+            self._advancing.release()
+        return True
+
+    def submit_input_of(self, thread: threading.Thread) -> None:
+        """Send on what a client's thread has written to the sockets."""
+        if self.sockets is not None:
+            self.sockets.submit(partial(sender_in_thread, thread))
+
+    def end_blocked_turn(self, until: Condition, wake: Wake) -> bool:
+        """End the current turn, whose thread waits in C code. Return False if no thread has the turn."""
+        running = self._running
+        return running is not None and running.end_blocked_turn(until, wake)
+
     def wait_until(self, condition: Condition, timeout_s: float | None = None) -> bool:
         """Let virtual time pass until the condition holds or the timeout ends, and return whether it holds."""
-        end_us = math.inf if timeout_s is None else self._loop.now_us + round(timeout_s * 1e6, 0)
+        end_us = math.inf if timeout_s is None else self.loop.now_us + round(timeout_s * 1e6, 0)
 
         def is_over() -> bool:
-            return condition() or self._loop.now_us >= end_us
+            return condition() or self.loop.now_us >= end_us
 
         with self.exclusive():
             while not is_over():
@@ -223,7 +349,10 @@ class Scheduler:
 
     def start_thread(self, work: Callable[[], None]) -> None:
         """Add a client to the current `run`."""
-        self._unstarted.append(work)
+        self.add_thread(ClientThread(self, work))
+
+    def add_thread(self, thread: ClientThread) -> None:
+        self._unstarted.append(thread)
 
     def run(self, main: Callable[[], None], limit_s: float) -> None:
         """Run `main` as a client until it returns, and then stop the clients that it has started."""
@@ -247,23 +376,34 @@ class Scheduler:
                 self._stop_all()
 
     def _give_turns(self) -> None:
-        self._threads += [ClientThread(self, work) for work in self._unstarted]
+        self._threads += self._unstarted
         self._unstarted.clear()
         if ready := [thread for thread in self._threads if thread.can_resume()]:
             self._rng.shuffle(ready)
             for thread in ready:
+                self._running = thread
                 thread.give_turn()
             self._threads = [thread for thread in self._threads if not thread.is_done]
 
     def _stop_all(self) -> None:
         try:
-            for thread in reversed(self._threads):
-                thread.stop()
+            while remaining := self._threads + [thread for thread in self._unstarted if thread.is_adopted]:
+                self._unstarted.clear()
+                for thread in reversed(remaining):
+                    self._running = thread
+                    thread.stop()
+                self._threads = []
         finally:
+            self._running = None
             self._threads.clear()
             self._unstarted.clear()
 
     def _advance(self, duration_us: int) -> None:
-        self._loop.run_until_us(self._loop.now_us + duration_us)
-        if self._loop.problems:
-            raise WorldError(f"seed {self._seed}: {self._loop.problems[0]}")
+        sockets = self.sockets
+        if sockets is not None and (sockets.has_input or not self._threads):
+            sockets.submit(None)
+        self.loop.run_until_us(self.loop.now_us + duration_us)
+        if sockets is not None:
+            sockets.release_answers()
+        if self.loop.problems:
+            raise WorldError(f"seed {self._seed}: {self.loop.problems[0]}")

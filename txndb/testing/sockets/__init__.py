@@ -1,0 +1,1 @@
+"""Connects an application's own drivers to a simulated cluster, through loopback sockets."""
