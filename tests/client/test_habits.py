@@ -64,13 +64,15 @@ def test_every_condition_of_psycopg_has_a_class_of_the_same_name() -> None:
     assert not hasattr(errors, "NoSuchCondition")
 
 
-def test_sqlalchemy_classifies_conditions_and_reads_lastrowid_without_a_warning() -> None:
+def test_sqlalchemy_classifies_conditions_and_warns_only_if_the_program_reads_lastrowid() -> None:
     sqlalchemy = pytest.importorskip("sqlalchemy")
     engine = sqlalchemy.create_engine("txndb://", connect_args={"timeout": 2})
     with engine.connect() as connection:
         connection.exec_driver_sql("CREATE TABLE t (id INT PRIMARY KEY)")
         assert connection.exec_driver_sql("SHOW lock_timeout").scalar() == "2s"
-        assert connection.exec_driver_sql("INSERT INTO t VALUES (1)").lastrowid is None
+        result = connection.exec_driver_sql("INSERT INTO t VALUES (1)")
+        with pytest.warns(txndb.ConnectionWarning, match="RETURNING"):
+            assert result.lastrowid is None
         with pytest.raises(sqlalchemy.exc.IntegrityError) as caught:
             connection.exec_driver_sql("INSERT INTO t VALUES (1)")
         assert isinstance(caught.value.orig, errors.UniqueViolation)

@@ -1,6 +1,7 @@
-"""The tutorial's test finds its bug and passes after the fix, and the guide's example for Django runs."""
+"""The tutorial's test finds its bug and passes after the fix, and so do the guide's tests of web applications."""
 
 import re
+import shutil
 from pathlib import Path
 
 import pytest
@@ -24,19 +25,8 @@ TUTORIAL_STEPS = {
     "two commits": (FIXED.replace("conn.commit()", "    conn.commit()"), ["the invariant failed"]),
 }
 
-DJANGO = python_blocks("guides/testing-your-application.md")[0]
-WITH_BUG = DJANGO.replace("get_or_create", "create").replace("seeds=2", "seeds=2, shrink_seconds=0")
-ON_SQLITE = DJANGO.replace("txndb_cluster.django_database", '{"ENGINE": "django.db.backends.sqlite3"}')
-REDIRECTED = ON_SQLITE.replace("seeds=2", "seeds=1, faults=[]").replace(
-    "    txndb_cluster.explore(",
-    '    with mock.patch.dict(settings.DATABASES["default"], txndb_cluster.django_database):\n'
-    "        txndb_cluster.explore(",
-)
-DJANGO_VARIANTS = {
-    "as written": (DJANGO, ["1 passed in"]),
-    "planted bug": (WITH_BUG, ["ERROR 23505", "[test_it.py:"]),
-    "configured already": (f"from unittest import mock\n{REDIRECTED}", ["1 passed in"]),
-}
+FASTAPI, DJANGO, _ = python_blocks("guides/testing-your-application.md")[:3]
+WEB_TESTS = {"fastapi_shop": FASTAPI, "django_shop": DJANGO}
 
 
 def assert_prints(directory, tests, expected):
@@ -50,9 +40,26 @@ def test_tutorial_step_has_the_described_result(tmp_path, step):
     assert_prints(tmp_path, *TUTORIAL_STEPS[step])
 
 
-@pytest.mark.breadth(reason="The gate runs the tutorial, which uses the same functions.")
-@pytest.mark.process
-@pytest.mark.parametrize("variant", DJANGO_VARIANTS)
-def test_django_example_has_the_described_result(tmp_path, variant):
-    pytest.importorskip("rocksdict")
-    assert_prints(tmp_path, *DJANGO_VARIANTS[variant])
+def copy_shop(project, directory, monkeypatch):
+    """Copy a project, which becomes the package `shop`."""
+    shutil.copytree(Path(__file__).with_name("projects") / project, directory / "shop")
+    monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "shop.settings" if project == "django_shop" else "")
+
+
+@pytest.mark.parametrize("project", WEB_TESTS)
+def test_guide_finds_the_race_in_a_web_application(tmp_path, monkeypatch, project):
+    copy_shop(project, tmp_path, monkeypatch)
+    tests = WEB_TESTS[project].rstrip().removesuffix(")") + ", operations=1, shrink_runs=0)"
+    assert_prints(tmp_path, tests, ["the invariant failed", "SELECT id, stock FROM"])
+
+
+@pytest.mark.breadth(reason="The gate finds the bug in the same applications.")
+@pytest.mark.parametrize("fixture", ["txndb_world", "txndb_cluster"])
+def test_corrected_django_application_passes_twice_in_one_process(tmp_path, monkeypatch, fixture):
+    if fixture == "txndb_cluster":
+        pytest.importorskip("rocksdict")
+    copy_shop("django_shop", tmp_path, monkeypatch)
+    views = tmp_path / "shop/urls.py"
+    views.write_text(views.read_text().replace("objects.get(", "objects.select_for_update().get("))
+    test = DJANGO.replace("txndb_world", fixture).rstrip().removesuffix(")") + ", seeds=3)\n"
+    assert_prints(tmp_path, test + test.replace("sold_once", "sold_once_again"), ["2 passed in"])

@@ -19,7 +19,7 @@ MODULES = ("txndb", "txndb.aio", "txndb.client", "txndb.dask", "txndb.sqlalchemy
 SINGLE_NAMES = {
     "txndb.errors": ("UniqueViolation", "lookup"),
     "txndb.testing.cluster": ("RealCluster",),
-    "txndb.testing.errors": ("ExplorationError", "UsageError", "WorldError"),
+    "txndb.testing.errors": ("ExplorationError", "UnrepeatableWarning", "UsageError", "WorldError"),
     "txndb.testing.plugin": ("txndb_cluster", "txndb_world"),
 }
 _POSITIONAL = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)

@@ -5,6 +5,7 @@ import bdb
 import itertools
 import re
 import signal
+import time
 from contextlib import suppress
 
 import pytest
@@ -14,8 +15,9 @@ import txndb
 from tests.support.breadth import only_in_gate
 from tests.support.client.exploring import COUNTER, every_increment_counts, failure_of, increment
 from tests.support.client.planted_bugs import BUGS, explore
-from txndb.testing.errors import UsageError
+from txndb.testing.errors import UnrepeatableWarning, UsageError
 from txndb.testing.explore.plans import NODE_FAULTS
+from txndb.testing.explore.shortening import shorten
 from txndb.testing.world import SimulatedCluster
 
 PROGRAMS = only_in_gate(
@@ -132,7 +134,7 @@ def test_errors_in_a_task_group_are_judged_and_shown_one_by_one(world):
     last_statement = "COMMIT"
     assert world.explore(*program, faults=["disconnect_after_commit"], seeds=3).unknown
     last_statement = "SELECT 1 / 0"
-    assert "DivisionByZero: division by zero" in str(
+    assert "DataError: division by zero" in str(
         failure_of(world.explore, *program, faults=[], shrink_seconds=0)
     )
 
@@ -210,3 +212,71 @@ def test_operations_that_never_began_are_left_out(world):
 def test_cluster_of_a_seed_takes_little_memory_for_its_disks(world):
     world.reset(1)
     assert sum(size for host in world._hosts for size in host.disk.sizes().values()) < 6 << 20
+
+
+@pytest.mark.breadth(reason="The gate finds a bug through each driver in a web application.")
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2", "asyncpg"])
+@pytest.mark.parametrize("name", ["blind retry", "statement retry", "expired hold"])
+def test_planted_bug_is_found_through_a_url(world, name, driver):
+    report = str(failure_of(explore, world, name, fixed=False, driver=driver))
+    assert BUGS[name].evidence in report and "same seed" not in report
+
+
+def test_clients_that_never_reach_the_cluster_test_nothing(world):
+    with pytest.raises(UsageError, match="no statement of a client reached the cluster"):
+        world.explore(COUNTER, [lambda conn: None], lambda conn: increment(conn), seeds=1)
+
+
+def test_shrinking_counts_runs_and_says_when_it_stops_early(world, monkeypatch):
+    def fails_in_the_end(conn):
+        assert conn.execute("UPDATE counter SET n = n + 1 RETURNING n").fetchone() < (4,)
+
+    monkeypatch.setattr(time, "monotonic", itertools.count(step=1000).__next__)
+    program = COUNTER, [fails_in_the_end] * 2
+    assert "stopped early, after 2 runs" in str(failure_of(world.explore, *program, faults=[], shrink_runs=2))
+    report = str(failure_of(world.explore, *program, faults=[]))
+    assert "stopped early" not in report and "4 operations and 0 faults.\n" in report
+
+
+def test_exploration_that_passes_but_does_not_repeat_says_so(world):
+    calls = itertools.count()
+    assert world.postgres_url
+    with pytest.warns(UnrepeatableWarning, match="ran differently"):
+        world.explore(COUNTER, [lambda conn: conn.execute(f"SELECT {next(calls)}")], seeds=1, faults=[])
+
+
+def test_setup_that_yields_goes_on_after_the_invariant(world):
+    def setup():
+        steps.append("setup")
+        yield "state"
+        steps.append("teardown")
+
+    steps = []
+    options = {"seeds": 1, "operations": 1, "faults": []}
+    world.explore(setup, [lambda conn: conn.execute("SELECT")], lambda state: steps.append(state), **options)
+    assert steps == ["setup", "state", "teardown"]
+
+
+@pytest.mark.parametrize(
+    ("sql", "expected"),
+    [
+        (
+            "SELECT posts.id AS posts_id, posts.likes AS posts_likes \nFROM posts \nWHERE posts.id = 1::INTEGER",
+            "SELECT id, likes FROM posts WHERE id = 1",
+        ),
+        (
+            'SELECT "t"."a", "t"."b", "t"."c", "t"."d", "t"."Mixed" FROM "t" WHERE "t"."a" = \'"t"."a"\'::VARCHAR',
+            """SELECT a, b, c, d, "Mixed" FROM t WHERE a = '"t"."a"' """,
+        ),
+        ("SELECT t.a, t.b, t.c, t.d, t.e FROM t FOR UPDATE", "SELECT a, b, c, … FROM t FOR UPDATE"),
+        (
+            "UPDATE t SET at='2023-11-14'::TIMESTAMP WITH TIME ZONE, n=(t.n::bigint + 1)",
+            "UPDATE t SET at='2023-11-14', n=(n::bigint + 1)",
+        ),
+        ("SELECT a.x FROM a JOIN b USING (k)", "SELECT a.x FROM a JOIN b USING (k)"),
+        ("SELECT x FROM tenant.t", "SELECT x FROM tenant.t"),
+        ("SELECT 'open", "SELECT 'open"),
+    ],
+)
+def test_statements_of_an_orm_are_shortened(sql, expected):
+    assert shorten(sql) == expected.strip()

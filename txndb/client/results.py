@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
@@ -37,8 +36,6 @@ class ColumnDescription(NamedTuple):
 Description = tuple[ColumnDescription, ...]
 
 _COUNTED: Final = frozenset(("INSERT", "UPDATE", "DELETE", "SELECT", "COPY", "FETCH", "MOVE", "MERGE"))
-_LIBRARIES: Final = ("sqlalchemy", "pandas", "django")
-"""These pass on `lastrowid` for any driver, and get new keys from RETURNING themselves."""
 
 
 class ResultsConnection(Protocol):
@@ -127,8 +124,7 @@ class Results(Generic[C]):
     @ReplaceableProperty
     def lastrowid(self) -> None:
         """None, because rows have no ids. After an INSERT, reading this warns, lest the program store None as a key."""
-        reader = sys._getframe(2).f_globals.get("__name__", "")
-        if self._has_inserted and reader.partition(".")[0] not in _LIBRARIES:
+        if self._has_inserted:
             warn("lastrowid is always None: write INSERT ... RETURNING id, and read the key with fetchone()")
 
     @ReplaceableProperty

@@ -17,6 +17,6 @@ def run_pytest(directory: Path, *options: str, tests: str) -> str:
         *options,
     ]
     # The development environment's other plugins only take time to import.
-    command += [f"-pno:{name}" for name in ("anyio", "hypothesispytest")]
+    command += [f"-pno:{name}" for name in ("anyio", "hypothesispytest", "django")]
     done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=120)
     return done.stdout + done.stderr

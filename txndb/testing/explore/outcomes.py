@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import msgspec
 
-from txndb.client.errors import InterfaceError
+from txndb.client.errors import Error, InterfaceError
 from txndb.errors.sqlstate import SqlState
 from txndb.tools.retryfilter import INJECTED_MESSAGE
 
@@ -49,6 +49,12 @@ def leaves_of(error: BaseException) -> list[BaseException]:
     if isinstance(error, BaseExceptionGroup):
         return [leaf for member in error.exceptions for leaf in leaves_of(member)]
     return [error]
+
+
+def class_name_of(error: BaseException) -> str:
+    """Return the name of an exception's class. For txndb's driver, that is the class of PEP 249."""
+    classes = [base for base in type(error).__mro__ if base.__module__ != "txndb.errors"]
+    return classes[0].__name__ if isinstance(error, Error) else type(error).__name__
 
 
 def sqlstate_of(error: BaseException) -> str:

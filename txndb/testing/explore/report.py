@@ -12,6 +12,7 @@ from typing import Final
 from rich.cells import cell_len, chop_cells
 
 from txndb.testing.clients import SourceLine, is_application
+from txndb.testing.explore.outcomes import class_name_of
 from txndb.testing.explore.plans import Plan
 from txndb.testing.explore.shortening import shorten
 from txndb.testing.explore.trial import Trial
@@ -62,7 +63,8 @@ def _describe_error(error: BaseException | None) -> list[str]:
     assert error is not None
     frames = [frame for frame in traceback.extract_tb(error.__traceback__) if is_application(frame.filename)]
     lines = [_quote(SourceLine(frame.filename, frame.lineno or 0)) for frame in frames]
-    lines += "".join(traceback.format_exception_only(error)).splitlines()
+    text = "".join(traceback.format_exception_only(error))
+    lines += text.replace(f"txndb.errors.{type(error).__name__}:", f"{class_name_of(error)}:", 1).splitlines()
     if isinstance(error, BaseExceptionGroup):
         lines += [f"  {line}" for member in error.exceptions for line in _describe_error(member)]
     return lines

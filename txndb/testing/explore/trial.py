@@ -25,6 +25,7 @@ from txndb.testing.errors import ClientStopped, UsageError, WorldError
 from txndb.testing.explore.outcomes import (
     Outcomes,
     causes_of,
+    class_name_of,
     contexts_of,
     is_injected_retry_error,
     is_lost_connection,
@@ -221,7 +222,7 @@ class Trial:
         except Exception as error:
             if self._is_over:
                 return
-            history.add(client.name, f"{step.name}() raises {type(error).__name__} {sqlstate_of(error)}")
+            history.add(client.name, f"{step.name}() raises {class_name_of(error)} {sqlstate_of(error)}")
             if not (_is_the_applications(error) and self._is_tolerated(error)):
                 raise
             (self.outcomes.unknown if may_have_committed(error) else self.outcomes.failed).append(error)

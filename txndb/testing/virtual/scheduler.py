@@ -84,7 +84,7 @@ class ClientThread:
     """
 
     def __init__(
-        self, scheduler: Scheduler, work: Callable[[], None], thread: threading.Thread | None = None
+        self, scheduler: Scheduler, work: Callable[[], object], thread: threading.Thread | None = None
     ) -> None:
         self.scheduler = scheduler
         self.is_adopted = thread is not None
@@ -224,11 +224,6 @@ def _no_automatic_collections() -> Iterator[None]:
             gc.enable()
 
 
-def _collect_garbage(steps: int) -> None:
-    """Run as a client, because the finalizer of a pooled connection sends a ROLLBACK."""
-    gc.collect(0 if steps % _FULL_COLLECTION_STEPS else 2)
-
-
 class _Local(threading.local):
     client: ClientThread | None = None
 
@@ -273,6 +268,9 @@ class Scheduler:
         self._threads: list[ClientThread] = []
         self._unstarted: list[ClientThread] = []
         self._running: ClientThread | None = None
+        self._collector: ClientThread | None = None
+        self._has_new_garbage = False
+        """Whether a client has run since the last full collection. Without that, a long sleep needs no more of them."""
         self._in_use = threading.RLock()
         self._advancing = threading.RLock()
         """The thread that serves the sockets takes only this lock, and only for one step, so others wait for it."""
@@ -369,11 +367,18 @@ class Scheduler:
                         )
                     steps += 1
                     if steps % _YOUNG_COLLECTION_STEPS == 0:
-                        self.start_thread(partial(_collect_garbage, steps))
+                        self._collect_garbage(is_full=steps % _FULL_COLLECTION_STEPS == 0)
                     self._give_turns()
                     self._advance(STEP_US)
             finally:
                 self._stop_all()
+
+    def _collect_garbage(self, *, is_full: bool) -> None:
+        """Collect in a client, because the finalizer of a pooled connection sends a ROLLBACK."""
+        generation = 2 if is_full and self._has_new_garbage else 0
+        self._has_new_garbage &= not is_full
+        self._collector = ClientThread(self, lambda: gc.collect(generation))
+        self.add_thread(self._collector)
 
     def _give_turns(self) -> None:
         self._threads += self._unstarted
@@ -382,6 +387,7 @@ class Scheduler:
             self._rng.shuffle(ready)
             for thread in ready:
                 self._running = thread
+                self._has_new_garbage |= thread is not self._collector
                 thread.give_turn()
             self._threads = [thread for thread in self._threads if not thread.is_done]
 
