@@ -8,7 +8,6 @@ from click.testing import CliRunner
 
 import txndb
 from tests.support.backup.databases import code, one, other, rows  # noqa: F401
-from tests.support.skips import Capability, require
 from txndb.shell.cli import main
 from txndb.sql.session.shared.redaction import fingerprint, for_log
 
@@ -68,7 +67,6 @@ def test_invalid_encryption_options_are_refused_without_appearing_in_the_error(o
 
 
 def test_the_command_line_reads_a_passphrase_from_a_file(tmp_path):
-    require(Capability.ROCKSDICT)
 
     def run(*args, secret="it's open\n"):
         return CliRunner().invoke(main, ["backup", *args, "--passphrase-file", "-"], input=secret)

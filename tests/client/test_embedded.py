@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 import txndb
-from tests.support.skips import Capability, require
 from txndb.client.target import parse_target
 from txndb.host.platform import thread_names
 from txndb.server.disk.datadir import DataDir
@@ -27,7 +26,6 @@ def embedded():
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists the native threads of a process")
 def test_forking_with_an_open_embedded_database_neither_hangs_the_child_nor_harms_the_parent(tmp_path):
-    require(Capability.ROCKSDICT)
     command = [sys.executable, "-W", "ignore::DeprecationWarning", Path(__file__).with_name("forking.py")]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (result.stdout, result.stderr) == ("4\n", "")
@@ -208,7 +206,6 @@ def test_malformed_startup_options_are_ignored_with_a_warning():
 
 @pytest.mark.process
 def test_directory_opens_as_an_embedded_database_only_until_its_node_has_a_peer(tmp_path):
-    require(Capability.ROCKSDICT)
     with LocalCluster(tmp_path, 1) as cluster:
         [first] = cluster.nodes
         data = first.directory / "data"

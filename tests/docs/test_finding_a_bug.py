@@ -56,8 +56,6 @@ def test_guide_finds_the_race_in_a_web_application(tmp_path, monkeypatch, projec
 @pytest.mark.breadth(reason="The gate finds the bug in the same applications.")
 @pytest.mark.parametrize("fixture", ["txndb_world", "txndb_cluster"])
 def test_corrected_django_application_passes_twice_in_one_process(tmp_path, monkeypatch, fixture):
-    if fixture == "txndb_cluster":
-        pytest.importorskip("rocksdict")
     copy_shop("django_shop", tmp_path, monkeypatch)
     views = tmp_path / "shop/urls.py"
     views.write_text(views.read_text().replace("objects.get(", "objects.select_for_update().get("))

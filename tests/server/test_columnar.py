@@ -9,7 +9,6 @@ import threading
 import psycopg
 import pytest
 
-from tests.support.skips import Capability, require
 from txndb.tools.localcluster import LocalCluster
 
 pytestmark = pytest.mark.process
@@ -39,7 +38,6 @@ def start_endless(node, errors):
 
 
 def test_columnar_query_is_interrupted_by_cancellation_timeout_or_shutdown(tmp_path):
-    require(Capability.ROCKSDICT)
     # A node that waited for the query to end would be killed, and so would not exit with status 0.
     with LocalCluster(tmp_path, 1, ["--drain-seconds=3600"]) as cluster:
         node, errors = cluster.nodes[0], []
@@ -61,7 +59,6 @@ def test_columnar_query_is_interrupted_by_cancellation_timeout_or_shutdown(tmp_p
 
 
 def test_columnar_copy_of_a_table_is_rebuilt_after_a_node_crash(tmp_path):
-    require(Capability.ROCKSDICT)
     with LocalCluster(tmp_path, 1) as cluster:
         node = cluster.nodes[0]
         with psycopg.connect(node.url, autocommit=True) as connection:

@@ -14,7 +14,6 @@ from txndb.errors import StoreError
 from txndb.host import platform
 from txndb.server import resources
 from txndb.server.config import ConfigError, parse_size
-from txndb.storage import rocks
 from txndb.storage.engine import WriteBatch
 from txndb.testing.cluster import free_port
 from txndb.tools.localcluster import LocalNode, wait_replicated
@@ -46,6 +45,8 @@ def test_data_files_are_owner_only_and_looser_permissions_are_fixed_at_start(tmp
 
 
 def test_rocksdb_keeps_its_bloom_filter_and_cache_size_when_reopened(tmp_path) -> None:
+    from txndb.storage import rocks
+
     for _ in range(2):
         with closing(rocks.RocksEngine(str(tmp_path), cache_bytes=48 << 20)) as engine:
             assert engine._db.property_int_value("rocksdb.block-cache-capacity") == 48 << 20
@@ -53,6 +54,8 @@ def test_rocksdb_keeps_its_bloom_filter_and_cache_size_when_reopened(tmp_path) -
 
 
 def test_storage_engine_reports_a_compaction_backlog_without_stalling_writes(tmp_path) -> None:
+    from txndb.storage import rocks
+
     with closing(rocks.RocksEngine(str(tmp_path))) as engine:
         engine._db.set_options({"disable_auto_compactions": "true"})
         assert not engine.is_behind()
@@ -72,6 +75,8 @@ def test_storage_engine_reports_a_compaction_backlog_without_stalling_writes(tmp
 
 
 def test_compactions_are_deferred_during_a_bulk_load(tmp_path) -> None:
+    from txndb.storage import rocks
+
     def compacts_at() -> int:
         engine.sync()
         newest = max(tmp_path.glob("OPTIONS-*")).read_text()

@@ -10,6 +10,7 @@ from contextlib import ExitStack, closing
 import psycopg
 import pytest
 
+from tests.support.breadth import only_in_gate
 from tests.support.skips import Capability, require
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.testing.jepsen.disk import SmallDisk
@@ -29,11 +30,15 @@ def insert_until_refused(url):
 
 
 @pytest.mark.process
-def test_fast_writers_are_refused_while_the_node_still_has_space_to_run(tmp_path):
+@pytest.mark.parametrize(
+    "store",
+    only_in_gate(["rocksdb"], ["rocksdb", "sqlite"], reason="The gate fills the disk of each engine alone."),
+)
+def test_fast_writers_are_refused_while_the_node_still_has_space_to_run(tmp_path, store):
     require(Capability.MOUNTS)
     with ExitStack() as stack:
         disk = stack.enter_context(closing(SmallDisk(tmp_path / "data", 100 * 1024 * 1024)))
-        node = LocalNode(1, tmp_path, [])
+        node = LocalNode(1, tmp_path, ["--store", store])
         stack.callback(node.kill)
         node.spawn()
         node.wait_ready()

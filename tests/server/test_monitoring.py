@@ -10,7 +10,6 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.support.skips import Capability, require
 from tests.support.waiting import wait_until
 from txndb.server.metrics import DESCRIPTIONS, metric_type
 from txndb.tools.localcluster import LocalCluster
@@ -52,7 +51,6 @@ def test_alerts_and_dashboard_use_only_existing_metrics_and_every_histogram(node
 
 
 def test_metrics_have_their_types_and_measure_the_disk(node):
-    require(Capability.ROCKSDICT)
     assert dict(re.findall(r"# TYPE (\w+) (\w+)", scrape(node))) == {
         name: metric_type(name) for name in DESCRIPTIONS
     }

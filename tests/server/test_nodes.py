@@ -8,7 +8,6 @@ import pytest
 from click.testing import CliRunner
 
 import txndb
-from tests.support.skips import Capability, require
 from txndb.errors import CorruptionError, StoreError
 from txndb.server.disk.datadir import DataDir
 from txndb.server.embedded import NoPeers
@@ -69,7 +68,6 @@ def test_nodes_can_be_drained_decommissioned_and_replaced_by_a_new_node_at_the_s
 
 @pytest.mark.process
 def test_G13_recover_command_restores_service_from_one_survivor_and_lost_nodes_cannot_rejoin(cluster):
-    require(Capability.ROCKSDICT)
     first, second, _ = cluster.nodes
     recover = ("recover", "--data", first.directory / "data", "--lost")
     assert "in use by another node" in node(*recover, "2,3", code=1)

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import txndb
-from tests.support.skips import Capability, require
+from tests.support.skips import Capability, is_available
 from txndb.host import platform
 
 pytestmark = pytest.mark.skipif(not platform.LINUX, reason="these tests imitate other platforms on Linux")
@@ -35,7 +35,6 @@ def run(*arguments):
 
 @pytest.mark.process
 def test_a_node_on_macos_serves_clients_on_windows(tmp_path):
-    require(Capability.ROCKSDICT)
     command = [
         sys.executable,
         RUNNER,
@@ -61,11 +60,12 @@ def test_a_node_on_macos_serves_clients_on_windows(tmp_path):
         assert (driver.stderr, driver.stdout) == ("", "True\n(2,)\n")
     synced = (tmp_path / "log").read_text()
     assert node.returncode == 0, synced
-    assert f"F_FULLFSYNC {tmp_path}/n/log/" in synced and f"F_FULLFSYNC {tmp_path}/n/engine\n" in synced
+    assert f"F_FULLFSYNC {tmp_path}/n/log/" in synced
+    engine_file = "engine" if is_available(Capability.ROCKSDICT) else "sqlite/store.db-wal"
+    assert f"F_FULLFSYNC {tmp_path}/n/{engine_file}\n" in synced
 
 
 def test_embedded_database_created_on_macos_can_be_reopened(tmp_path):
-    require(Capability.ROCKSDICT)
     path = str(tmp_path / "file.db")
     program = f"import txndb\nwith txndb.connect({path!r}) as c: c.execute('CREATE TABLE t AS SELECT 7')"
     assert run("darwin", "python", program).returncode == 0

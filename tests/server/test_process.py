@@ -120,7 +120,6 @@ def test_node_keeps_its_ports_and_ids_when_killed_and_restarted(node: LocalNode)
 
 
 def test_second_node_on_the_same_data_directory_is_refused(shared: LocalNode) -> None:
-    require(Capability.ROCKSDICT)
     done = start(shared)
     assert (done.returncode, done.stdout, done.stderr.count("\n")) == (1, "", 1)
     assert f"is in use by another node (process {shared.info.pid})" in done.stderr
@@ -128,7 +127,6 @@ def test_second_node_on_the_same_data_directory_is_refused(shared: LocalNode) ->
 
 
 def test_node_cannot_join_a_different_cluster(shared: LocalNode, stopped: LocalNode) -> None:
-    require(Capability.ROCKSDICT)
     done = start(stopped, "--join", shared.info.rpc)
     assert done.returncode == 1
     last = done.stderr.splitlines()[-1]
@@ -138,7 +136,6 @@ def test_node_cannot_join_a_different_cluster(shared: LocalNode, stopped: LocalN
 
 
 def test_corrupt_raft_log_prevents_startup_and_is_not_modified(stopped: LocalNode) -> None:
-    require(Capability.ROCKSDICT)
     segment = next((stopped.directory / "data" / "log").glob("*.log"))
     damaged = bytearray(segment.read_bytes())
     damaged[200] ^= 0xFF
@@ -150,7 +147,6 @@ def test_corrupt_raft_log_prevents_startup_and_is_not_modified(stopped: LocalNod
 
 
 def test_missing_raft_log_directory_prevents_startup(stopped: LocalNode) -> None:
-    require(Capability.ROCKSDICT)
     shutil.rmtree(stopped.directory / "data" / "log")
     done = start(stopped)
     assert (done.returncode, done.stderr.count("\n")) == (1, 1)
@@ -210,7 +206,6 @@ def test_node_stops_when_its_parent_closes_stdin(node: LocalNode) -> None:
 
 
 def test_node_refuses_to_join_its_own_address_when_its_listen_options_omit_the_host(tmp_path: Path) -> None:
-    require(Capability.ROCKSDICT)
     port = str(free_port())
     done = start(
         LocalNode(1, tmp_path, []), "--sql", "0", "--http", "0", "--rpc", port, "--join", f"localhost:{port}"

@@ -12,9 +12,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from tests.support.skips import Capability, require
 from txndb.errors import StoreError
-from txndb.host.wheels import NO_ROCKSDICT
 from txndb.server.cli import server
 from txndb.server.config import ConfigError, Listener, ServerConfig, is_loopback, parse_join, parse_locality
 from txndb.server.disk.datadir import DataDir
@@ -30,8 +28,6 @@ def start(*options: str) -> tuple[int, str]:
         for number, handler in handlers.items():
             signal.signal(number, handler)
     assert done.stdout == ""
-    if NO_ROCKSDICT in done.stderr:
-        require(Capability.ROCKSDICT)
     return done.exit_code, done.stderr
 
 

@@ -9,7 +9,6 @@ import pytest
 from click.testing import CliRunner
 
 import txndb
-from tests.support.skips import Capability, require
 from tests.support.waiting import wait_until
 from txndb.shell.time_offset import time_offset
 from txndb.testing.cluster import faked_clock, faketime_library, write_offset
@@ -20,7 +19,6 @@ DAY_S = 86_400
 
 @pytest.mark.skipif(faketime_library() is None, reason="libfaketime is not installed (Debian: faketime)")
 def test_time_offset_command_restores_service_after_all_clocks_were_a_day_ahead(tmp_path):
-    require(Capability.ROCKSDICT)
     environment = faked_clock(tmp_path / "clock")
     write_offset(tmp_path / "clock", DAY_S * 1_000_000)
     addresses = [f"{HOST}:{free_port()}" for _ in range(2)]

@@ -1,4 +1,4 @@
-"""Conformance tests for the in-memory and RocksDB storage engines, including a comparison with a dict under random
+"""Conformance tests for all storage engines, including a comparison with a dict under random
 operations.
 """
 
@@ -7,7 +7,7 @@ from __future__ import annotations
 import os
 import random
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -17,30 +17,22 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
+from tests.support.storage.engines import DISK_ENGINES, installed_disk_engines, open_engine, write
 from txndb.errors import StoreError
-from txndb.storage.engine import Engine, WriteBatch
+from txndb.storage.engine import Engine
 from txndb.storage.memory import MemoryEngine
-from txndb.storage.rocks import RocksEngine
-
-ENGINES: dict[str, Callable[[Path], Engine]] = {
-    "memory": lambda path: MemoryEngine(),
-    "rocks": lambda path: RocksEngine(str(path / "db")),
-}
 
 
-@pytest.fixture(params=sorted(ENGINES))
-def engine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Engine]:
-    made = ENGINES[request.param](tmp_path)
+@pytest.fixture(params=["memory", *DISK_ENGINES])
+def name(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
+
+
+@pytest.fixture
+def engine(name: str, tmp_path: Path) -> Iterator[Engine]:
+    made = open_engine(name, tmp_path / "db")
     yield made
     made.close()
-
-
-def write(engine: Engine, *ops: tuple[Any, ...]) -> None:
-    """Write one batch of ("put", key, value), ("delete", key) and ("delete_range", start, end) operations."""
-    batch = WriteBatch()
-    for name, *arguments in ops:
-        getattr(batch, name)(*arguments)
-    engine.write(batch)
 
 
 def pairs(
@@ -143,14 +135,12 @@ def test_sync_and_memtable_flushes_change_nothing_visible(engine: Engine) -> Non
     assert len(pairs(engine)) == 20 and not engine.needs_flush()
 
 
-def test_a_checkpoint_is_a_consistent_copy(engine: Engine, tmp_path: Path) -> None:
+def test_a_checkpoint_is_a_consistent_copy(name: str, engine: Engine, tmp_path: Path) -> None:
     write(engine, ("put", b"a", b"1"), ("put", b"b", b"2"))
     path = str(tmp_path / "copy")
     engine.checkpoint(path)
     write(engine, ("put", b"a", b"changed"))
-    copy: Engine = (
-        RocksEngine(path) if isinstance(engine, RocksEngine) else MemoryEngine.open_checkpoint(path)
-    )
+    copy: Engine = MemoryEngine.open_checkpoint(path) if name == "memory" else open_engine(name, Path(path))
     assert pairs(copy) == [(b"a", b"1"), (b"b", b"2")]
     copy.close()
 
@@ -166,18 +156,19 @@ def test_size_estimate_of_a_key_span_is_close_to_its_data_size(engine: Engine) -
     assert engine.approximate_bytes(b"x", b"y") == 0
 
 
-def test_opening_a_locked_rocksdb_directory_reports_that_it_is_in_use(tmp_path: Path) -> None:
-    first = RocksEngine(str(tmp_path / "db"))
+@pytest.mark.parametrize("name", DISK_ENGINES)
+def test_opening_a_locked_directory_reports_that_it_is_in_use(name: str, tmp_path: Path) -> None:
+    first = open_engine(name, tmp_path / "db")
     with pytest.raises(StoreError, match="in use by another process"):
-        RocksEngine(str(tmp_path / "db"))
+        open_engine(name, tmp_path / "db")
     first.close()
-    RocksEngine(str(tmp_path / "db")).close()
+    open_engine(name, tmp_path / "db").close()
 
 
-def test_rocksdb_keeps_its_data_when_reopened(tmp_path: Path) -> None:
-    path = str(tmp_path / "db")
+@pytest.mark.parametrize("name", DISK_ENGINES)
+def test_engine_keeps_its_data_when_reopened(name: str, tmp_path: Path) -> None:
     for round_number in range(3):
-        engine = RocksEngine(path)
+        engine = open_engine(name, tmp_path / "db")
         assert len(pairs(engine)) == 50 * round_number
         write(engine, *(("put", b"%d/%02d" % (round_number, i), b"v") for i in range(50)))
         engine.close()
@@ -189,7 +180,7 @@ def test_rocksdb_engine_requests_a_memtable_flush_before_its_write_buffer_is_ful
     The engine therefore asks for a flush before RocksDB would start one itself. Until then, RocksDB's write-ahead log
     must be a single file.
     """
-    engine = RocksEngine(str(tmp_path / "db"))
+    engine = open_engine("rocks", tmp_path / "db")
     value = bytes(64 * 1024)
     written = 0
     while not engine.needs_flush():
@@ -202,8 +193,12 @@ def test_rocksdb_engine_requests_a_memtable_flush_before_its_write_buffer_is_ful
     assert not engine.needs_flush()
     assert engine.get(b"k%06d" % (written - 1)) == value
     engine.close()
-    with pytest.raises(StoreError):
-        RocksEngine("/dev/null/no")
+
+
+@pytest.mark.parametrize("name", DISK_ENGINES)
+def test_directory_that_cannot_be_created_is_reported(name: str) -> None:
+    with pytest.raises(StoreError, match="cannot open the store"):
+        open_engine(name, Path("/dev/null/no"))
 
 
 KEYS = st.binary(min_size=1, max_size=2) | st.sampled_from([b"a", b"a\x00", b"a\xff", b"b"])
@@ -215,14 +210,17 @@ OPS = st.one_of(
 
 
 class EngineMachine(RuleBasedStateMachine):
-    """Checks that the in-memory and RocksDB storage engines behave like a dict, and that an iterator does not see
+    """Checks that all storage engines behave like a dict, and that an iterator does not see
     writes made after its creation.
     """
 
     @initialize()
     def start(self) -> None:
         self.directory = tempfile.TemporaryDirectory()
-        self.engines: list[Engine] = [MemoryEngine(), RocksEngine(os.path.join(self.directory.name, "db"))]
+        self.engines = [
+            open_engine(name, Path(self.directory.name, name))
+            for name in ("memory", *installed_disk_engines())
+        ]
         self.model: dict[bytes, bytes] = {}
         self.open: list[tuple[list[Iterator[tuple[bytes, bytes]]], list[tuple[bytes, bytes]]]] = []
 

@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from tests.support.breadth import first_seeds_in_gate
+from tests.support.storage.engines import open_engine
 from tests.support.storage.versioned import migrated
 from txndb.encoding.keys import (
     DATA,
@@ -23,7 +24,6 @@ from txndb.storage import extent_garbage, extents, version_files
 from txndb.storage.deletions import BYTES_MAX, RecentDeletions
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
-from txndb.storage.rocks import RocksEngine
 from txndb.storage.versioned import LIVE_END, LIVE_VALUE_BYTES_MAX, VersionedEngine, timestamp_of
 from txndb.storage.views import ChangedVersions
 
@@ -33,8 +33,8 @@ ALL = data_span(b"", KEY_MAX)
 
 @pytest.fixture(params=["rocks", "simulated"])
 def engine(request, tmp_path):
-    if request.param == "rocks":
-        made = RocksEngine(str(tmp_path / "db"))
+    if request.param != "simulated":
+        made = open_engine(request.param, tmp_path / "db")
     else:
         made = EngineStore(MemoryEngine, Random(1)).open(flush_bytes=1 << 30)
     yield made
@@ -82,7 +82,7 @@ def test_unsorted_pairs_make_no_file(engine):
 
 
 def test_rocksdb_keeps_its_log_file_and_a_crash_keeps_only_ingested_files(tmp_path):
-    engine = RocksEngine(str(tmp_path / "db"))
+    engine = open_engine("rocks", tmp_path / "db")
     put(engine, [(b"c", b"0")])
     logs = list((tmp_path / "db").glob("*.log"))
     assert not engine.ingest([engine.new_file().write(PAIRS)])
@@ -91,7 +91,7 @@ def test_rocksdb_keeps_its_log_file_and_a_crash_keeps_only_ingested_files(tmp_pa
     shutil.copytree(tmp_path / "db", tmp_path / "crashed", ignore=shutil.ignore_patterns("LOCK"))
     engine.close()
     assert len(list((tmp_path / "crashed").glob("*.incoming"))) == 1
-    restarted = RocksEngine(str(tmp_path / "crashed"))
+    restarted = open_engine("rocks", tmp_path / "crashed")
     assert list(restarted.iterate(b"", b"z")) == [(b"c", b"0"), (b"x", b"1")]
     assert not list((tmp_path / "crashed").glob("*.incoming"))
     restarted.close()
@@ -133,6 +133,7 @@ def garbage_of(engine, threshold):
     return {key for found in extent_garbage.walk(engine, *ALL, threshold, 1_000) for key in found.versions}
 
 
+@pytest.mark.parametrize("engine", ["rocks", "simulated", "sqlite"], indirect=True)
 @pytest.mark.parametrize("seed", first_seeds_in_gate(3, range(30)))
 def test_z6_versions_in_files_are_stored_and_found_like_those_in_batches(engine, seed, monkeypatch):
     monkeypatch.setattr(version_files, "FILE_BYTES_MIN", 500)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,21 +13,23 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
+from tests.support.storage.engines import installed_disk_engines, open_engine
 from tests.support.storage.versioned import migrated
 from txndb.encoding.keys import data_span
 from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.storage import mvcc
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
-from txndb.storage.rocks import RocksEngine
 from txndb.storage.versioned import VersionedEngine
 
 KEY_END = b"\xff"
 
 
-@pytest.fixture(params=["memory", "rocks", "old layout"])
+@pytest.fixture(params=["memory", "rocks", "sqlite", "old layout"])
 def engine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[VersionedEngine]:
-    physical = RocksEngine(str(tmp_path / "db")) if request.param == "rocks" else MemoryEngine()
+    physical = (
+        MemoryEngine() if request.param == "old layout" else open_engine(request.param, tmp_path / "db")
+    )
     yield VersionedEngine(physical) if request.param == "old layout" else migrated(physical)
     physical.close()
 
@@ -224,7 +225,7 @@ STAMPS = st.integers(1, 60)
 
 
 class MvccMachine(RuleBasedStateMachine):
-    """Runs random MVCC operations on the in-memory and RocksDB storage engines, and compares the results with a dict
+    """Runs random MVCC operations on all storage engines, and compares the results with a dict
     that maps each key to its versions.
     """
 
@@ -233,7 +234,10 @@ class MvccMachine(RuleBasedStateMachine):
         self.directory = tempfile.TemporaryDirectory()
         self.engines: list[VersionedEngine] = [
             VersionedEngine(MemoryEngine()),
-            migrated(RocksEngine(os.path.join(self.directory.name, "db"))),
+            *(
+                migrated(open_engine(name, Path(self.directory.name, name)))
+                for name in installed_disk_engines()
+            ),
         ]
         self.model: dict[bytes, dict[int, bytes | None]] = {}
         self.threshold = 0

@@ -13,6 +13,7 @@ from unittest.mock import patch
 import pytest
 
 from tests.support.breadth import first_seeds_in_gate
+from tests.support.storage.engines import open_engine
 from tests.support.storage.versioned import migrated
 from txndb.encoding.keys import KEY_MAX, LIVE, data_key, data_span, decode_data_key
 from txndb.encoding.rows import join_rows
@@ -20,7 +21,6 @@ from txndb.errors import InternalError
 from txndb.storage import deletions, mvcc, versioned
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
-from txndb.storage.rocks import RocksEngine
 from txndb.storage.versioned import LIVE_VALUE_BYTES_MAX, VersionedEngine
 
 KEYS = sorted(
@@ -99,9 +99,11 @@ def test_versioned_engine_matches_a_plain_engine_across_layout_migration_restart
     monkeypatch.setattr(deletions, "BYTES_MAX", 5000)
     rng = Random(seed)
     plain = MemoryEngine()
-    with closing(MemoryEngine() if seed % 2 else RocksEngine(str(tmp_path / "db"))) as physical:
+    with closing(open_engine(("rocks", "memory", "sqlite")[seed % 3], tmp_path / "db")) as physical:
         engine = VersionedEngine(physical)
         for now in range(20, 140):
+            if now % 16 == 0:
+                physical.sync()
             if rng.random() < 0.1:
                 batch = WriteBatch()
                 mvcc.gc(engine, batch, rng.choice(KEYS), KEY_MAX, now - 10, rows_max=rng.choice((2, 500)))

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.storage.engines import open_engine
 from tests.support.storage.raft_log import new_disk, open_log
 from txndb.errors import InternalError
 from txndb.storage.engine import WriteBatch
-from txndb.storage.rocks import RocksEngine
 
 
 def test_p5_log_handle_of_a_replaced_empty_replica_rejects_writes() -> None:
@@ -33,7 +33,7 @@ def test_p3_engine_syncs_before_switching_memtables(tmp_path: Path, monkeypatch:
     """Without a sync before the memtable switch, a crash could lose earlier batches from RocksDB's old write-ahead
     log.
     """
-    engine = RocksEngine(str(tmp_path / "db"))
+    engine = open_engine("rocks", tmp_path / "db")
     batch = WriteBatch()
     batch.put(b"k", b"v")
     engine.write(batch)

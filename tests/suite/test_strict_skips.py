@@ -52,9 +52,9 @@ def test_missing_rocksdict_skips_tests_only_on_a_python_without_its_wheel(tmp_pa
         f"wheels.PYTHON_HAS_ALL_WHEELS = {has_wheel}\n"
         "wheels.find_spec = lambda package: None\n"
     )
-    header = "from txndb.host.wheels import require_rocksdict\n"
-    (tmp_path / "test_module.py").write_text(header + "require_rocksdict('import')")
+    failure = """raise ImportError("No module named 'rocksdict'")"""
+    (tmp_path / "test_module.py").write_text(failure)
     (tmp_path / "test_functions.py").write_text(
-        header + "def test_disk(): require_rocksdict('open')\ndef test_other(): assert False"
+        f"def test_rocksdb(): {failure}\ndef test_other(): assert False"
     )
     assert summary in run_suite(tmp_path, "--continue-on-collection-errors").stdout

@@ -36,7 +36,7 @@ class Capability(Enum):
     NETWORK_FAULTS = "the privilege to create network namespaces and filter their packets"
     PACKET_DELAYS = "kernel support for delaying packets"
     MOUNTS = "the privilege to mount a tmpfs"
-    ROCKSDICT = "rocksdict for storage on disk, which needs Python 3.11 to 3.14"
+    ROCKSDICT = "rocksdict for the RocksDB engine, which needs Python 3.11 to 3.14"
 
     @property
     def skip_reason(self) -> str:
@@ -44,7 +44,7 @@ class Capability(Enum):
 
 
 _ERRORS_WITHOUT = {
-    Capability.ROCKSDICT: ("No module named 'rocksdict'", wheels.NO_ROCKSDICT),
+    Capability.ROCKSDICT: ("No module named 'rocksdict'", "needs the package rocksdict"),
 }
 
 

@@ -61,8 +61,6 @@ def test_four_drivers_pass_under_connection_faults(cluster):
 @pytest.mark.breadth(reason="It tests a testing tool, of which the gate runs the main path.")
 @pytest.mark.parametrize("fault", ["kill", "pause", "partition"])
 def test_node_faults_are_injected_and_healed(cluster, fault):
-    if fault == "kill":
-        pytest.importorskip("rocksdict")
     cluster.explore(COUNTER, [increment] * 3, every_increment_counts, faults=[fault], seeds=[1], operations=8)
     assert any(fault in line for line in cluster.story)
 

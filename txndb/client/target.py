@@ -140,7 +140,7 @@ def _parse_name(target: TargetName | None, overrides: Pairs) -> Target:
     text = os.fsdecode(target)
     if text.startswith(SCHEMES):
         return _cluster_target(_parse_url(text), overrides)
-    if not os.path.isdir(os.path.join(text, "engine")):
+    if not os.path.exists(os.path.join(text, "engine")):
         if text == ":memory:":
             return Target()
         if not isinstance(target, os.PathLike):

@@ -106,7 +106,12 @@ def _check_connection_wait(_context: click.Context, _option: click.Parameter, se
     help="The source of the clock's error bound: auto, kernel or fixed:MICROSECONDS. "
     "auto may be followed by ,chronyd=IP:PORT and ,reference-error=MICROSECONDS.",
 )
-@click.option("--store", type=click.Choice(["rocksdb", "memory"]), default="rocksdb", show_default=True)
+@click.option(
+    "--store",
+    type=click.Choice(["rocksdb", "sqlite", "memory"]),
+    help="The storage engine. A data directory keeps the one with which it was created.  "
+    "[default: rocksdb, or sqlite on a Python without RocksDB]",
+)
 @click.option(
     "--memory",
     metavar="SIZE",
@@ -116,7 +121,7 @@ def _check_connection_wait(_context: click.Context, _option: click.Parameter, se
 @click.option(
     "--cache",
     metavar="SIZE",
-    help="The size of RocksDB's block cache.  [default: 1/8 of --memory if given, or of a core's memory]",
+    help="The size of the engine's block cache.  [default: 1/8 of --memory if given, or of a core's memory]",
 )
 @click.option(
     "--ready-file",
@@ -175,7 +180,7 @@ def start(
     advertise_sql: str | None,
     join: str,
     locality: str,
-    store: str,
+    store: str | None,
     connection_wait_seconds: float,
     drain_seconds: float,
     limits: tuple[str, ...],
@@ -197,10 +202,10 @@ def start(
     if data_dir is None and store != "memory":
         raise click.UsageError("--data DIR is required (or --store memory, which keeps nothing).")
     if cache is not None and store == "memory":
-        raise click.UsageError("--cache requires --store rocksdb.")
+        raise click.UsageError("--cache requires --store rocksdb or sqlite.")
     if processes != "1" and store == "memory":
         raise click.UsageError(
-            "--processes requires --store rocksdb, so that a restarted process keeps its data."
+            "--processes requires --store rocksdb or sqlite, so that a restarted process keeps its data."
         )
     try:
         count = configs.parse_processes(processes)

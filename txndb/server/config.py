@@ -56,7 +56,8 @@ class ServerConfig:
     locality: dict[str, str] = field(default_factory=dict)
     insecure: bool = False
     clock: str = "auto"
-    store: str = "rocksdb"
+    store: str | None = None
+    """The engine: "rocksdb", "sqlite" or "memory". None means the directory's own, or else the default."""
     ready_file: Path | None = None
     drain_timeout_s: float = DRAIN_S
     limits: NodeLimits = field(default_factory=NodeLimits)
@@ -73,7 +74,7 @@ class ServerConfig:
     hba: Path | None = None
     """A pg_hba.conf that replaces the default rules."""
     cache_bytes: int | None = None
-    """The size of RocksDB's block cache. None derives it from the node's memory."""
+    """The size of the engine's block cache. None derives it from the node's memory."""
     init: bool = False
     """`--init`: whether this node, if it has no data, creates the cluster. It does so once all nodes in `join` have
     reported that they do not belong to a cluster yet.

@@ -30,10 +30,10 @@ from typing import TYPE_CHECKING, Final
 from txndb.cluster.environment import Receiver
 from txndb.errors import ShutdownError, StoreError, UnavailableError
 from txndb.host import platform
-from txndb.host.wheels import require_rocksdict
 from txndb.primitives.ids import NodeId
 from txndb.server.config import parse_size
 from txndb.server.disk.datadir import DataDir
+from txndb.server.disk.engines import DiskEngine, choose_engine
 from txndb.server.disk.machinedir import MachineDir
 from txndb.server.environment import RealEnvironment, exception_handler
 from txndb.server.event_loop import new_event_loop
@@ -151,7 +151,7 @@ class Embedded:
         while cls._running:
             embedded = cls._running.pop()
             atexit.unregister(embedded.close)
-            # The node must never be freed, not even at exit, because RocksDB would write to the parent's files.
+            # The node must never be freed, not even at exit, because its engine would write to the parent's files.
             platform.never_free(embedded)
             if embedded._data is not None:
                 embedded._data.close_descriptor()
@@ -183,10 +183,7 @@ class Embedded:
                 hint=hint,
             )
         if self._path is not None:
-            require_rocksdict(f"open the data directory {self._path}")
-            from txndb.storage.rocks_threads import THREAD_POOLS
-
-            THREAD_POOLS.check_usable(str(self._path))
+            _require_usable_after_fork(self._path)
             self._data = DataDir.open(self._path)
         data = self._data
         async with contextlib.AsyncExitStack() as stack:
@@ -237,6 +234,18 @@ class Embedded:
 
 
 platform.after_fork_in_child(Embedded.abandon_inherited)
+
+
+def _require_usable_after_fork(path: Path) -> None:
+    """Raise `StoreError` if a fork has left the directory's engine unusable in this process."""
+    if choose_engine(path) is DiskEngine.SQLITE:
+        from txndb.storage.sqlite_locks import STORE_LOCKS
+
+        STORE_LOCKS.check_usable(str(path))
+    else:
+        from txndb.storage.rocks_threads import THREAD_POOLS
+
+        THREAD_POOLS.check_usable(str(path))
 
 
 def open_embedded(

@@ -26,6 +26,7 @@ from txndb.memory.budget import MemoryBudget, MemoryPlan, Scratch
 from txndb.resources.limits import NodeLimits
 from txndb.resources.pool import InlinePool, Pool
 from txndb.server.disk.datadir import DataDir
+from txndb.server.disk.engines import DiskEngine
 from txndb.server.disk.io import InlineIo, ThreadIo
 from txndb.server.disk.locations import open_location
 from txndb.server.disk.memory import MemoryDisk
@@ -152,16 +153,15 @@ class RealEnvironment:
             from txndb.storage.memory import MemoryEngine
 
             return VersionedEngine(MemoryEngine())
+        path = str(self._data.engine_path)
+        cache_bytes = self.memory.block_cache_bytes
+        if self._data.engine is DiskEngine.SQLITE:
+            from txndb.storage.sqlite import SqliteEngine
+
+            return VersionedEngine(SqliteEngine(path, self.fatal, cache_bytes))
         from txndb.storage.rocks import RocksEngine
 
-        return VersionedEngine(
-            RocksEngine(
-                str(self._data.engine_path),
-                self.fatal,
-                self.memory.block_cache_bytes,
-                open_files=self._data_files,
-            )
-        )
+        return VersionedEngine(RocksEngine(path, self.fatal, cache_bytes, open_files=self._data_files))
 
     def open_scratch(self) -> Scratch:
         """Open a temporary file for spilling. The first call starts the I/O thread that all such files share."""

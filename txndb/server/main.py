@@ -203,7 +203,7 @@ class NodeProcess:
         listeners = config.listeners({})
         access = Access(config, stderr_event)
         if not in_memory and config.data_dir is not None:
-            self._data = DataDir.open(config.data_dir)
+            self._data = DataDir.open(config.data_dir, config.store)
             listeners = config.listeners(self._data.addresses())
             descriptors.warn_of_data_files(self._data.engine_path, data_files, stderr_event)
         self._transport = transport = ServerTransport(stderr_event, access.certificates)

@@ -16,7 +16,7 @@ DEFAULT_CACHE_BYTES_MIN: Final = 16 * MB
 PROGRAM_BYTES: Final = 96 * MB
 """The interpreter, the libraries, the catalog and the cached plans."""
 MEMTABLES_BYTES: Final = 64 * MB
-"""RocksDB's current memtable, and those that may await a flush before the node holds writes back."""
+"""The engine's current memtable, and those that may await a flush before the node holds writes back."""
 WORKING_BYTES_MIN: Final = 64 * MB
 MEMORY_BYTES_MIN: Final = 320 * MB
 """The smallest `--memory` that messages recommend."""
@@ -41,7 +41,7 @@ def shared_memory_warning(node_count: int) -> str:
 
 
 def default_cache_bytes(processes: int = 1) -> int:
-    """Return the size of RocksDB's block cache without `--memory`: an eighth of what one node can expect to use.
+    """Return the size of the block cache without `--memory`: an eighth of what one node can expect to use.
 
     A node can expect the machine's memory divided by the number of cores, since each core may run a node. If a
     container or service has a memory limit, and that limit divided by `processes` is lower, it is used instead.

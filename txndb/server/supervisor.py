@@ -198,8 +198,8 @@ class Supervisor:
         (first, *others) = self._workers
         remembered = read_addresses(self._directory.path)
         listeners = self._config.listeners(remembered)
-        with closing(DataDir.open(self._directory.path_of(first.number))):
-            shared = self._shared_config(await bind("sql", listeners["sql"], self._bind))
+        with closing(DataDir.open(self._directory.path_of(first.number), self._config.store)) as data:
+            shared = self._shared_config(await bind("sql", listeners["sql"], self._bind), data.engine)
         configs = [self._config_of(worker, shared, listeners["rpc"]) for worker in self._workers]
         self._keep(first, dataclasses.replace(configs[0], http=shared.http or remembered.get("http")))
         if not await self._until(lambda: bool(first.rpc)):
@@ -244,13 +244,14 @@ class Supervisor:
             await self._changed.wait()
         return not self._stop.is_set()
 
-    def _shared_config(self, sql: str) -> ServerConfig:
+    def _shared_config(self, sql: str, store: str) -> ServerConfig:
         config = self._config
         count = len(self._workers)
         memory = plan_memory(config.memory_bytes, config.cache_bytes, config.limits, processes=count)
         return dataclasses.replace(
             config,
             sql=sql,
+            store=str(store),
             locality={**config.locality, TIER: self._directory.machine_id()},
             memory_bytes=memory.total_bytes,
             cache_bytes=memory.block_cache_bytes,

@@ -81,7 +81,7 @@ async def _run(path: Path, lost: list[NodeId], chosen: list[int], yes: bool) -> 
     from txndb.server.environment import RealEnvironment
     from txndb.server.timesource import make_time_source
 
-    if not (path / "engine").is_dir():
+    if not (path / "engine").exists():
         raise StoreError(f"{path} is not a node's data directory")
     machine = MachineDir(path)
     if others := [str(machine.path_of(number)) for number in machine.stored() if number > 1]:

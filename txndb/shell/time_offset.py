@@ -64,7 +64,7 @@ async def _run(paths: Sequence[Path], offset_s: int | None) -> None:
     async with AsyncExitStack() as stack:
         nodes = []
         for path in dict.fromkeys(path.resolve() for path in paths):
-            if not (path / "engine").is_dir():
+            if not (path / "engine").exists():
                 raise StoreError(f"{path} is not a node's data directory")
             machine = MachineDir(path)
             further = [machine.path_of(number) for number in machine.stored() if number > 1]

@@ -1,8 +1,8 @@
 """The `Engine` protocol: a node's ordered key-value store, which holds its MVCC data and the state of its ranges.
 
-The two implementations, `txndb.storage.memory` (SortedDict) and `txndb.storage.rocks` (RocksDB), pass the same
-conformance tests. Write batches are atomic, but durable only after `sync()`. After a crash, an engine holds all batches
-up to some point and none after it (rule P3).
+The implementations, `txndb.storage.memory` (SortedDict), `txndb.storage.rocks` (RocksDB) and `txndb.storage.sqlite`,
+pass the same conformance tests. Write batches are atomic, but durable only after `sync()`. After a crash, an engine
+holds all batches up to some point and none after it (rule P3).
 """
 
 from __future__ import annotations
@@ -111,8 +111,8 @@ class Engine(Reader, Protocol):
     def write(self, batch: WriteBatch) -> None:
         """Apply a batch atomically; durable after the next `sync()`."""
 
-    def new_file(self) -> SortedFile:
-        """Return an empty file for `ingest`."""
+    def new_file(self) -> SortedFile | None:
+        """Return an empty file for `ingest`, or None if this engine stores bulk data best as batches."""
 
     def ingest(self, files: list[SortedFile]) -> bool:
         """Add the pairs of files that do not overlap, atomically. They are durable at once, even if earlier batches are

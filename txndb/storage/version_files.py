@@ -44,19 +44,19 @@ class VersionFiles(NamedTuple):
 
     files: list[SortedFile]
     blocks: list[bytes]
-    """The encoded pairs of the live rows or of the history, if those are too few for a file."""
+    """The encoded pairs of the live rows or of the history, if those are too few for a file or the engine has none."""
     versions: IngestedVersions
 
 
 def build(
-    blocks: list[bytes], previous_key: bytes, live_file: SortedFile, history_file: SortedFile
+    blocks: list[bytes], previous_key: bytes, live_file: SortedFile | None, history_file: SortedFile | None
 ) -> VersionFiles:
     """Convert blocks of encoded versions, in key order. `previous_key` is that of the version before them, if any."""
     return _build(chain.from_iterable(map(decode_pairs, blocks)), previous_key, live_file, history_file)
 
 
 def build_new(
-    chunks: list[PackedWrites], live_file: SortedFile, history_file: SortedFile
+    chunks: list[PackedWrites], live_file: SortedFile | None, history_file: SortedFile | None
 ) -> VersionFiles | None:
     """Convert the writes of new rows, in key order. Return None if a key is deleted, or is written twice."""
     try:
@@ -73,7 +73,10 @@ def _new_versions(chunk: PackedWrites) -> Iterable[Pair]:
 
 
 def _build(
-    versions: Iterable[Pair], previous_key: bytes, live_file: SortedFile, history_file: SortedFile
+    versions: Iterable[Pair],
+    previous_key: bytes,
+    live_file: SortedFile | None,
+    history_file: SortedFile | None,
 ) -> VersionFiles:
     separator = _Separator(previous_key)
     summaries: list[tuple[bytes, Summary]] = []
@@ -84,7 +87,7 @@ def _build(
         previous_key = pairs[-1][0]
     built = VersionFiles([], [], IngestedVersions(summaries, previous_key + b"\0", separator.deleted_ts))
     for side, file in ((separator.live, live_file), (separator.history, history_file)):
-        if sum(map(len, side)) >= FILE_BYTES_MIN:
+        if file is not None and sum(map(len, side)) >= FILE_BYTES_MIN:
             built.files.append(file.write(chain.from_iterable(map(decode_pairs, side))))
         else:
             built.blocks.extend(side)

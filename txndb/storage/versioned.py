@@ -274,7 +274,7 @@ class VersionedEngine:
 
     # ---- ingesting (rule Z6)
 
-    def new_file(self) -> SortedFile:
+    def new_file(self) -> SortedFile | None:
         return self.physical.new_file()
 
     def can_ingest(self, start: bytes, end: bytes, own_watch: object = None) -> bool:

@@ -1,12 +1,9 @@
-"""`RealCluster`: node processes on this machine, with RocksDB and sockets, and fault injection.
+"""`RealCluster`: node processes on this machine, with data directories and sockets, and fault injection.
 
 It has the same methods as the simulated cluster (`world`), so a test may run against either. Network faults are
 injected in a proxy that the nodes advertise (`proxy`), process faults with signals, and disk stalls by
 `stallable`. `skew` needs libfaketime (Debian: faketime) and a cluster made with `clocks=True`, whose clock error bound
 is 100 ms, so that each commit waits for 200 ms.
-
-On a Python for which rocksdict has no wheel, the nodes keep their data in memory. `stall_disk` and `restart` then raise
-`StoreError`, as does `heal` after a crash.
 
 Invariant: `close` (or the end of the `with` block) stops everything that was started, whatever happened.
 """
@@ -31,7 +28,6 @@ from txndb.client.connection import Connection
 from txndb.client.protocol_session import ConnectOptions, ProtocolSession, read_arguments
 from txndb.client.target import Target
 from txndb.client.waiting import BLOCKING, Waiter, finish
-from txndb.host.wheels import require_rocksdict
 from txndb.testing import stallable
 from txndb.testing.base import Cluster
 from txndb.testing.clients import CURRENT_CLIENT
@@ -194,7 +190,6 @@ class RealCluster(Cluster):
     def restart(self, node: int) -> None:
         """Start a node again, on its directory; returns when it serves."""
         it = self._node(node)
-        require_rocksdict(f"restart node {node} with its data")
         self._stall_markers[node].unlink(missing_ok=True)
         if it.is_running:
             it.stop()
@@ -213,7 +208,6 @@ class RealCluster(Cluster):
 
     def stall_disk(self, node: int) -> None:
         """Make a node's writes and syncs hang, until `resume_disk`, `restart` or `heal`. Its process keeps running."""
-        require_rocksdict(f"stall the disk of node {node}")
         self._stall_markers[self._node(node).number].touch()
         self._note(f"stall the disk of node {node}")
 

@@ -2,7 +2,7 @@
 
     python -P stallable.py MARKER python -m txndb.server start ...
 
-While the file MARKER exists, the writes and syncs of the Raft log and the syncs of RocksDB's write-ahead log do not
+While the file MARKER exists, the writes and syncs of the Raft log and the syncs of the engine's write-ahead log do not
 return. Reads, and writes that only reach the page cache, go on, as on a volume whose device has stopped. The files that
 RocksDB writes in its own threads are not affected.
 

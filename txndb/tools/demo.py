@@ -3,7 +3,6 @@
 The accounts lie in several ranges. Clients on all gateways move money between them. Each transfer is one transaction,
 which also inserts a row with a unique id into a ledger table. Halfway through, the node that holds the most leases on
 the accounts is killed with SIGKILL, and it is restarted a little later. Throughout, a reader sums all balances.
-On a Python for which rocksdict has no wheel, the data is in memory, so the killed node stays down.
 
 If a client's gateway dies during COMMIT, the client learns the outcome from another gateway, by trying to insert an
 empty ledger row with the transfer's id. A conflict means that the transfer committed. Otherwise the empty row prevents
@@ -32,9 +31,8 @@ from txndb.aio import Connection
 from txndb.client import Error, InterfaceError, OperationalError
 from txndb.errors import TxndbError
 from txndb.errors.sqlstate import SqlState
-from txndb.host.wheels import is_left_out
 from txndb.server.peers.rpc import RpcClient
-from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
+from txndb.tools.localcluster import LocalCluster, LocalNode
 from txndb.tools.survival import Survival, SurvivalResult
 
 ACCOUNTS: Final = 1000
@@ -151,7 +149,6 @@ class Demo:
         self.tally = Tally()
         self.killed_node = 0
         self._survival = Survival()
-        self._left_down: LocalNode | None = None
         self._rand = random.Random()
         self._began_s = 0.0
 
@@ -200,12 +197,12 @@ class Demo:
         self.seconds = self.elapsed_s
 
     async def _judge(self, before: int, lasted_s: float) -> DemoResult:
-        nodes = [node for node in self.cluster.nodes if node is not self._left_down]
+        nodes = self.cluster.nodes
         async with await connect(nodes[0]) as conn:
             await self._resolve(conn)
             after = await total(conn)
             ledger = await scalar(conn, _LEDGER) - self._earlier_transfers
-        agree = await replicas_agree(nodes, down=len(self.cluster.nodes) - len(nodes))
+        agree = await replicas_agree(nodes)
         tally = self.tally
         ok = (
             tally.transfers > 0
@@ -335,17 +332,11 @@ class Demo:
 
     async def _kill_and_restart(self) -> None:
         await asyncio.sleep(self.seconds / 2)
-        stays_down = is_left_out("rocksdict")
-        if stays_down:
-            await asyncio.to_thread(wait_replicated, self.cluster.nodes)
         victim = await self._leader()
         self.killed_node = victim.info.node
         self.tally.phase = f"node {self.killed_node} killed"
         self._survival.on_kill(victim)
         await asyncio.to_thread(victim.kill)
-        if stays_down:
-            self._left_down = victim
-            return
         await asyncio.sleep(min(3.0, self.seconds / 6))
         self.tally.phase = f"node {self.killed_node} restarting"
         await asyncio.to_thread(self.cluster.restart, victim)
@@ -380,20 +371,19 @@ async def total(conn: Connection) -> int:
 
 
 async def replicas_agree(
-    nodes: Sequence[LocalNode], timeout_s: float = AGREE_TIMEOUT_S, *, complete: bool = True, down: int = 0
+    nodes: Sequence[LocalNode], timeout_s: float = AGREE_TIMEOUT_S, *, complete: bool = True
 ) -> bool:
     """Return whether all replicas of each range hold the same data, by comparing their checksums.
 
     Replicas can be compared only once they have applied the same log index, so this polls for up to `timeout_s`. It
     returns False at once if two differ at the same index, and also if they do not reach the same index in time. With
-    `complete`, every range must have all its replicas, and every node at least one. `down` is the number of
-    further nodes that are down, whose replicas may be missing.
+    `complete`, every range must have all its replicas, and every node at least one.
     """
     client = RpcClient(next((node.keyring.certificates for node in nodes if node.keyring), None))
     deadline_s = time.monotonic() + timeout_s
     try:
         while time.monotonic() < deadline_s:
-            verdict = compare(await _checksums(client, nodes), complete=complete, down=down)
+            verdict = compare(await _checksums(client, nodes), complete=complete)
             if verdict is not None:
                 return verdict
             await asyncio.sleep(0.1)
@@ -414,15 +404,14 @@ async def _checksums(client: RpcClient, nodes: Sequence[LocalNode]) -> list[dict
     return found
 
 
-def compare(nodes: list[dict[int, tuple[int, str]]], *, complete: bool = True, down: int = 0) -> bool | None:
+def compare(nodes: list[dict[int, tuple[int, str]]], *, complete: bool = True) -> bool | None:
     """Compare the replicas' checksums. `nodes` has, for each node, a map of range id -> (applied index, checksum).
 
     Return True if all replicas agree, False if two differ at the same index, and None if some have not caught up yet.
-    With `complete`, a missing replica or a node without replicas also gives None, except that a range may lack one
-    replica for each of the `down` nodes.
+    With `complete`, a missing replica or a node without replicas also gives None.
     """
     settled = bool(nodes) and (all(nodes) if complete else any(nodes))
-    replicas = min(3, len(nodes) + down) - down if complete else 1
+    replicas = min(3, len(nodes)) if complete else 1
     for range_id in sorted({range_id for node in nodes for range_id in node}):
         held = [node[range_id] for node in nodes if range_id in node]
         checksums: dict[int, str] = {}

@@ -14,8 +14,6 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
-from txndb.host.wheels import is_left_out, require_rocksdict
-
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
@@ -40,15 +38,6 @@ def run_demo(
     from txndb.tools.localcluster import LocalCluster
     from txndb.tools.regions import RegionalCluster
 
-    if regions:
-        require_rocksdict("bring back a lost region")
-    elif kill and nodes == 2 and not analytics:
-        require_rocksdict("restart the leader, without which two nodes have no quorum")
-    if is_left_out("rocksdict"):
-        click.echo(
-            "This demo leaves out storage on disk and the restart of a killed node, which need Python 3.11 to 3.14.",
-            err=True,
-        )
     directory = Path(tempfile.mkdtemp(prefix="txndb-demo-"))
     if not as_json:
         click.echo(f"Starting {nodes} node{'s' if nodes > 1 else ''} …")
@@ -164,8 +153,9 @@ def _report(result: DemoResult, as_json: bool, *, killed_leader: bool) -> None:
         click.echo(msgspec.json.encode(result).decode())
         return
     if result.killed_node and killed_leader:
-        fate = "stayed down" if is_left_out("rocksdict") else "started again"
-        click.echo(f"Node {result.killed_node}, the leader, was killed with SIGKILL half-way and {fate}.")
+        click.echo(
+            f"Node {result.killed_node}, the leader, was killed with SIGKILL half-way and started again."
+        )
     for name, value in describe(result):
         click.echo(f"  {name:<30} {value}")
     click.secho("ok" if result.ok else "NOT OK", fg="green" if result.ok else "red", bold=True)

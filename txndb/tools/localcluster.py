@@ -1,8 +1,7 @@
 """Runs a cluster of real node processes on this machine, for the demo, the benchmark and tests.
 
 Each node is `python -m txndb.server start` with its own directory, ephemeral loopback ports and a log file. A node
-prints a line to its standard output when it is ready, so callers wait on that pipe instead of polling. On a Python
-for which rocksdict has no wheel, the nodes keep their data in memory, and cannot be restarted.
+prints a line to its standard output when it is ready, so callers wait on that pipe instead of polling.
 
 Invariant: no node outlives `close` (or the `with` block), which sends SIGTERM, and SIGKILL if that takes too long.
 """
@@ -29,7 +28,6 @@ from urllib.request import urlopen
 import msgspec
 
 from txndb.errors import StoreError
-from txndb.host.wheels import is_left_out, require_rocksdict
 from txndb.resources.limits import DRAIN_S, REPLICATION_FACTOR, STOP_AFTER_DRAIN_S
 from txndb.server.main import ReadyInfo
 
@@ -74,8 +72,6 @@ class LocalNode:
         self.ready: ReadyInfo | None = None
         self.keyring = keyring
         self._options = [*options, *(keyring.options if keyring else ())]
-        if is_left_out("rocksdict") and "--processes" not in options:
-            self._options[:0] = ["--store", "memory"]
         if advertise:
             self._options += ["--advertise", advertise]
         self.advertise = advertise
@@ -108,8 +104,6 @@ class LocalNode:
 
     def spawn(self, join: Sequence[str] = ()) -> None:
         """Start the process; `wait_ready` must follow."""
-        if self.ready is not None:
-            require_rocksdict(f"restart node {self.number} with its data")
         self.directory.mkdir(parents=True, exist_ok=True)
         command = [*self._program, "start", "--data", str(self.directory / "data")]
         command += ["--ready-file", str(self.directory / "ready.json"), "--stop-with-stdin", *self._options]

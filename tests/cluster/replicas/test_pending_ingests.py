@@ -201,6 +201,12 @@ def test_power_loss_after_any_step_loses_no_ingest(monkeypatch, step):
     assert_everywhere(world, MANY)
 
 
+@pytest.mark.parametrize("step", only_in_gate((17,), STEPS, reason="The gate crashes at one step."))
+def test_power_loss_loses_no_ingest_in_an_engine_without_files(monkeypatch, step):
+    monkeypatch.setattr(CrashEngine, "new_file", lambda engine: None)
+    test_power_loss_after_any_step_loses_no_ingest(monkeypatch, step)
+
+
 def test_log_keeps_pending_ingests_through_truncations_and_a_restart(no_garbage_collection):
     world = PlaceWorld(raft=RaftOptions(**SHORT_LOGS))
     ingest(world, FEW)

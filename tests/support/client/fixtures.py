@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from txndb.client import Connection
-from txndb.host.wheels import is_left_out
 
 Connect = Callable[..., Connection]
 
@@ -24,8 +23,6 @@ def node_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     home = tmp_path_factory.mktemp("node")
     listen = [f"--{name}=127.0.0.1:0" for name in ("sql", "rpc", "http")]
     command = [sys.executable, "-m", "txndb.shell.cli", "start", f"--data={home / 'data'}", *listen]
-    if is_left_out("rocksdict"):
-        command.append("--store=memory")
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         try:

@@ -39,7 +39,6 @@ from txndb.workloads.api import ConnectionLostError
 def test_list_append_workload_finds_no_violation_while_nodes_are_killed_and_paused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    require(Capability.ROCKSDICT)
     monkeypatch.setattr(nemesis, "HOLD_S", (0.5, 1.0))
     monkeypatch.setattr(nemesis, "PAUSE_S", (1.0, 1.5))
     prolong_run(monkeypatch, faults=["kill", "pause"], operations=10)

@@ -26,7 +26,6 @@ from txndb.testing.jepsen.links import ProxyLinks
 
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
-    require(Capability.ROCKSDICT)
     notes: list[str] = []
     with Fleet(tmp_path_factory.mktemp("fleet"), ProxyLinks, Setup(), notes.append) as made:
         made.start(1)

@@ -106,7 +106,6 @@ def max_effects(monkeypatch: pytest.MonkeyPatch) -> dict[str, float]:
 
 def jepsen(directory: Path, workload: str, kinds: str, nodes: int, seconds: int) -> tuple[int, Any]:
     """Run one round of `txndb jepsen`, and return its exit status and report."""
-    require(Capability.ROCKSDICT)
     arguments = ["--workload", workload, "--nemesis", kinds, "--nodes", str(nodes), "--seconds", str(seconds)]
     arguments += ["--clients", str(CLIENTS), "--seed", "3", "--dir", str(directory), "--json"]
     result = CliRunner().invoke(main, ["jepsen", *arguments])

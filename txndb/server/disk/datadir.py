@@ -1,8 +1,9 @@
-"""A node's data directory: the lock that keeps other processes out, and the small files beside the log and RocksDB.
+"""A node's data directory: the lock that keeps other processes out, and the small files beside the log and engine.
 
     LOCK        locked with flock(2) by the process that uses the directory; holds its pid
     log/        the Raft log's segments
-    engine/     RocksDB
+    engine/     RocksDB, or else a file that names the engine (`txndb.server.disk.engines`)
+    sqlite/     SQLite, if that is the engine
     addresses   JSON: the addresses that this node last listened on
     processes/  the data of this machine's other node processes (`txndb.server.disk.machinedir`)
 
@@ -24,13 +25,23 @@ import msgspec
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import ProtocolError, StoreError
 from txndb.host.platform import sync_directory, sync_file
-from txndb.host.wheels import require_rocksdict
+from txndb.server.disk.engines import RECORD, DiskEngine, choose_engine
 
 _ADDRESSES: Final = "addresses"
 _QUARANTINE: Final = "QUARANTINE"
 PROCESSES: Final = "processes"
 _OURS: Final = frozenset(
-    ("LOCK", "log", "engine", "columnar", PROCESSES, _ADDRESSES, f"{_ADDRESSES}.new", "lost+found")
+    (
+        "LOCK",
+        "log",
+        RECORD,
+        f"{RECORD}.new",
+        "columnar",
+        PROCESSES,
+        _ADDRESSES,
+        f"{_ADDRESSES}.new",
+        "lost+found",
+    )
 )
 """The names that may be in a data directory. File systems create lost+found in a fresh volume."""
 
@@ -43,26 +54,24 @@ _ADDRESSES_HINT: Final = (
 class DataDir:
     """An opened, locked data directory."""
 
-    def __init__(self, path: Path, lock_fd: int) -> None:
+    def __init__(self, path: Path, lock_fd: int, engine: DiskEngine) -> None:
         self.path = path
+        self.engine = engine
         self._lock_fd: int | None = lock_fd
 
     @classmethod
-    def open(cls, path: Path) -> DataDir:
-        """Create the directory if it is missing, and lock it.
+    def open(cls, path: Path, store: str | None = None) -> DataDir:
+        """Create the directory if it is missing, and lock it. `store` names the engine that it must have, if any.
 
         Raise `StoreError` if another process has locked it, if it holds unrelated files instead of a node's data, if it
-        was marked as corrupt, or if it cannot be written. Without rocksdict, raise it before any file is touched.
+        was marked as corrupt, or if it cannot be written. If its engine is missing, no file is touched.
         """
-        require_rocksdict(f"open the data directory {path}")
         try:
+            choose_engine(path, store)
             must_not_be_foreign(path)
             _must_not_be_quarantined(path)
-            for directory in (path, path / "log", path / "engine"):
-                if not directory.is_dir():
-                    directory.mkdir(0o700, parents=True, exist_ok=True)
-                    # A power loss must not erase the data of a node that bootstrapped a cluster.
-                    sync_directory(str(directory.parent))
+            _make_directory(path)
+            _make_directory(path / "log")
             fd = os.open(path / "LOCK", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as e:
             raise StoreError(f"cannot use the data directory {path}: {e.strerror}") from None
@@ -79,12 +88,19 @@ class DataDir:
         try:
             os.ftruncate(fd, 0)
             os.pwrite(fd, b"%d\n" % os.getpid(), 0)
-            _make_private(path)
+            engine = choose_engine(
+                path, store
+            )  # Another process may have recorded one before the lock was taken.
+            _record_engine(path, engine)
+            _make_private(path, engine)
         except OSError as e:
             os.close(fd)
             raise StoreError(f"cannot write to the data directory {path}: {e.strerror}") from None
+        except StoreError:
+            os.close(fd)
+            raise
         shutil.rmtree(path / "columnar", ignore_errors=True)
-        return cls(path, fd)
+        return cls(path, fd, engine)
 
     @property
     def columnar_path(self) -> Path:
@@ -97,7 +113,7 @@ class DataDir:
 
     @property
     def engine_path(self) -> Path:
-        return self.path / "engine"
+        return self.path / self.engine.directory_name
 
     def addresses(self) -> dict[str, str]:
         """Return the addresses that the node last listened on, or none at its first start."""
@@ -119,7 +135,7 @@ class DataDir:
         with suppress(
             OSError
         ):  # an embedded node creates files with its program's umask, inside private directories
-            _make_private(self.path)
+            _make_private(self.path, self.engine)
         if self._lock_fd is not None:
             # Closing would not release the lock while a forked child still has the descriptor.
             fcntl.flock(self._lock_fd, fcntl.LOCK_UN)
@@ -151,14 +167,30 @@ def read_addresses(directory: Path) -> dict[str, str]:
     return found
 
 
-def _make_private(path: Path) -> None:
+def _make_directory(directory: Path) -> None:
+    if not directory.is_dir():
+        directory.mkdir(0o700, parents=True, exist_ok=True)
+        # A power loss must not erase the data of a node that bootstrapped a cluster.
+        sync_directory(str(directory.parent))
+
+
+def _record_engine(path: Path, engine: DiskEngine) -> None:
+    """Record the engine durably, and only then create its directory."""
+    if engine is not DiskEngine.ROCKSDB and not (path / RECORD).exists():
+        write_atomically(path / RECORD, f"{engine}\n".encode())
+        sync_directory(path)
+    _make_directory(path / engine.directory_name)
+
+
+def _make_private(path: Path, engine: DiskEngine) -> None:
     """Remove all group and other permissions from the data directory and the node's files in it.
 
     If another user owns the directory itself, as with a mounted volume, it is left as it is, and the permissions of its
     subdirectories protect the data.
     """
     ours = [path / name for name in sorted(_OURS - {"lost+found"})]
-    for one in (path, *ours, *(path / "log").iterdir(), *(path / "engine").iterdir()):
+    engine_path = path / engine.directory_name
+    for one in (path, *ours, engine_path, *(path / "log").iterdir(), *engine_path.iterdir()):
         with suppress(FileNotFoundError):
             found = one.stat()
             if found.st_mode & 0o077 and (found.st_uid == os.geteuid() or (one.is_dir() and one != path)):
@@ -185,7 +217,7 @@ def must_not_be_foreign(path: Path) -> None:
     except FileNotFoundError:
         return
     others = sorted(name for name in names - _OURS if not name.startswith("."))
-    if others and not {"log", "engine"} <= names:
+    if others and not ("log" in names and names & {engine.directory_name for engine in DiskEngine}):
         raise StoreError(
             f"{path} holds other files ({others[0]}{', …' if len(others) > 1 else ''}) and no node's data",
             hint="Choose an empty directory or a new one.",

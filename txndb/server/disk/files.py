@@ -67,8 +67,9 @@ class OsFile:
 class OsDisk:
     """A `Disk` for the files of the directory `path`, which is created and synced if it is missing.
 
-    `reserve_for` is RocksDB's directory on the same file system. A compaction writes new files before it deletes the
-    old ones, so `free_bytes` subtracts that directory's size, up to `RESERVE_BYTES_MAX`.
+    `reserve_for` is the engine's directory on the same file system. RocksDB writes new files before it deletes the
+    old ones, and SQLite writes each changed page to its log first. So `free_bytes` subtracts that directory's size, up
+    to `RESERVE_BYTES_MAX`.
     """
 
     def __init__(self, path: str, reserve_for: str = "") -> None:

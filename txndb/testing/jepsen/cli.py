@@ -15,8 +15,6 @@ from typing import Final
 import click
 import msgspec
 
-from txndb.errors import StoreError
-from txndb.host.wheels import require_rocksdict
 from txndb.sim.options import APPLICATION
 from txndb.testing.jepsen.nemesis import NEMESES
 from txndb.testing.jepsen.plan import plan_rounds, unavailable
@@ -106,11 +104,6 @@ def command(
     secure: bool,
 ) -> None:
     """Run node processes under real faults, and check the history with the simulator's checkers."""
-    try:
-        require_rocksdict("crash and restart nodes")
-    except StoreError as error:
-        click.echo(f"txndb: {error.message}", err=True)
-        sys.exit(EXIT_FAILURE)
     say = (lambda text: None) if as_json else click.echo
     where = directory or Path("jepsen-runs") / time.strftime("%Y%m%dT%H%M%S")
     seed = seed or time.time_ns() % 1_000_000

@@ -1,7 +1,8 @@
 """Writes large amounts of new row versions to the engine, as files or as batches (rule Z6).
 
 A *piece* is a run of sorted versions that is large enough for a file. A worker converts it, and the engine ingests it.
-Batches store exactly the same, so they take over whenever a piece is too small or cannot be ingested.
+Batches store exactly the same, so they take over whenever a piece is too small or cannot be ingested. An engine
+without files gets the converted piece as batches.
 
 Invariants:
 1. Nothing is written once the versions are no longer wanted. Their keys may belong to another replica by then.
@@ -30,7 +31,7 @@ BLOCK_BYTES_MAX = 8 * 1024 * 1024
 FLUSH_POLL_S: Final = 0.02
 FLUSH_POLLS_MAX: Final = 500
 
-Build = Callable[[SortedFile, SortedFile], VersionFiles | None]
+Build = Callable[[SortedFile | None, SortedFile | None], VersionFiles | None]
 """A task of `txndb.storage.version_files`, which still lacks its files for the live rows and for the history."""
 
 
@@ -139,9 +140,10 @@ class PieceWriter:
         finally:
             dispatcher.set_watchers(self, [], after_write=lambda: None)
             for file in files:
-                file.discard()
+                if file is not None:
+                    file.discard()
 
-    async def _build(self, build: Build, files: list[SortedFile]) -> VersionFiles | None:
+    async def _build(self, build: Build, files: list[SortedFile | None]) -> VersionFiles | None:
         try:
             return await self._pool.run(partial(build, *files))
         except OSError as error:

@@ -1,4 +1,4 @@
-"""Tests of RocksDB after crashes and file damage.
+"""Tests of the engines on disk after crashes, file damage and failed writes.
 
 A crash may lose only the most recent write batches, and never a batch that was synced (rule P3).
 """
@@ -7,18 +7,46 @@ from __future__ import annotations
 
 import os
 import shutil
-from contextlib import suppress
+import subprocess
+import sys
+from contextlib import closing, suppress
 from pathlib import Path
 from random import Random
 
 import pytest
 
+from tests.support.breadth import only_in_gate
+from tests.support.skips import Capability, require
+from tests.support.storage.engines import DISK_ENGINES, open_engine
 from txndb.errors import CorruptionError, StoreError
-from txndb.storage.engine import WriteBatch
-from txndb.storage.rocks import FORCED_FLUSH_BYTES, RocksEngine
+from txndb.storage.engine import Engine, WriteBatch
+from txndb.testing.jepsen.disk import SmallDisk
+
+WRITER = """
+import sys, threading
+from itertools import count
+from pathlib import Path
+from tests.support.storage.engines import open_engine, write
+
+engine = open_engine(sys.argv[1], Path(sys.argv[2]))
+applied = int(engine.get(b"applied") or b"0")
+
+def keep_syncing():
+    while True:
+        durable = applied
+        engine.sync()
+        print(durable, flush=True)
+
+threading.Thread(target=keep_syncing).start()
+for number in count(applied + 1):
+    bulk = [("delete_range", b"bulk/", b"bulk0"), ("put", b"bulk/%06d" % number, bytes(200_000))]
+    write(engine, ("put", b"batch/%06d" % number, bytes(40)), ("put", b"applied", b"%d" % number), *bulk)
+    applied = number
+"""
+"""A program that writes batches, while another thread syncs them and prints the number of the last durable one."""
 
 
-def _write(engine: RocksEngine, number: int) -> None:
+def _write(engine: Engine, number: int) -> None:
     """Write one batch that sets a unique key and updates a counter key, which simulates the applied index."""
     batch = WriteBatch()
     batch.put(b"batch/%06d" % number, bytes(40))
@@ -26,11 +54,11 @@ def _write(engine: RocksEngine, number: int) -> None:
     engine.write(batch)
 
 
-def _count_batches(path: Path) -> int:
-    """Open the RocksDB store at `path`, check that its write batches are numbered from 1 without gaps, and return how
+def _count_batches(name: str, path: Path) -> int:
+    """Open the store at `path`, check that its write batches are numbered from 1 without gaps, and return how
     many there are.
     """
-    engine = RocksEngine(str(path))
+    engine = open_engine(name, path)
     keys = [key for key, _ in engine.iterate(b"batch/", b"batch0")]
     assert keys == [b"batch/%06d" % i for i in range(1, len(keys) + 1)]
     assert int(engine.get(b"applied") or b"0") == len(keys)
@@ -47,11 +75,15 @@ def _copy_open_store(source: Path, copy: Path) -> None:
 
 
 def _newest_log(path: Path) -> Path:
-    return max(path.glob("*.log"))
+    return max([*path.glob("*.log"), *path.glob("*-wal")])
 
 
-def _flush(engine: RocksEngine, path: Path) -> None:
-    """Flush RocksDB's memtable, and wait until its old write-ahead log file is deleted.
+def _data_file(path: Path) -> Path:
+    return max([*path.glob("*.sst"), *path.glob("*.db")])
+
+
+def _flush(engine: Engine, path: Path) -> None:
+    """Flush the memtable, and wait until RocksDB has deleted its old write-ahead log file.
 
     After that, the test can copy the directory without files changing under it.
     """
@@ -60,17 +92,25 @@ def _flush(engine: RocksEngine, path: Path) -> None:
         os.sched_yield()
 
 
-def test_p3_truncated_write_ahead_log_loses_only_the_most_recent_write_batches(tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", DISK_ENGINES)
+def test_p3_truncated_write_ahead_log_loses_only_the_most_recent_write_batches(
+    name: str, tmp_path: Path
+) -> None:
     source = tmp_path / "db"
-    engine = RocksEngine(str(source))
+    engine = open_engine(name, source)
     rng = Random(3)
     found = set()
     flushed = 0
     for number in range(1, 401):
         _write(engine, number)
+        if name == "sqlite" and number % 5 == 0:
+            engine.sync()  # Only this writes SQLite's log.
         if number == 250:
             engine.sync()
             _flush(engine, source)
+            if name == "sqlite":  # Its log is emptied only when it is large, or at a close.
+                engine.close()
+                engine = open_engine(name, source)
             flushed = number
         if number % 25 == 0:
             copy = tmp_path / f"copy{number}"
@@ -78,7 +118,7 @@ def test_p3_truncated_write_ahead_log_loses_only_the_most_recent_write_batches(t
             log = _newest_log(copy)
             size = log.stat().st_size
             os.truncate(log, rng.randint(0, size))
-            count = _count_batches(copy)
+            count = _count_batches(name, copy)
             assert flushed <= count <= number
             found.add(count)
     engine.close()
@@ -87,8 +127,10 @@ def test_p3_truncated_write_ahead_log_loses_only_the_most_recent_write_batches(t
 
 def test_p3_a_write_that_fills_the_buffer_is_synced_before_the_memtable_is_switched(tmp_path: Path) -> None:
     """A write that fills RocksDB's write buffer triggers `flush_memtables`, which makes all earlier writes durable."""
+    from txndb.storage.rocks import FORCED_FLUSH_BYTES
+
     source = tmp_path / "db"
-    engine = RocksEngine(str(source))
+    engine = open_engine("rocks", source)
     big = WriteBatch()
     for number in range(2 + FORCED_FLUSH_BYTES // 1_000_000):
         big.put(b"big/%03d" % number, bytes(1_000_000))
@@ -101,14 +143,14 @@ def test_p3_a_write_that_fills_the_buffer_is_synced_before_the_memtable_is_switc
     copy = tmp_path / "copy"
     _copy_open_store(source, copy)
     os.truncate(_newest_log(copy), 0)
-    assert _count_batches(copy) == 1
+    assert _count_batches("rocks", copy) == 1
     engine.close()
 
 
 def test_p3_writes_between_sync_and_flush_are_synced_before_the_memtable_is_switched(tmp_path: Path) -> None:
     """A write that arrives between a sync and a memtable flush is also synced before RocksDB switches memtables."""
     source = tmp_path / "db"
-    engine = RocksEngine(str(source))
+    engine = open_engine("rocks", source)
     _write(engine, 1)
     engine.sync()
     _write(engine, 2)
@@ -117,7 +159,7 @@ def test_p3_writes_between_sync_and_flush_are_synced_before_the_memtable_is_swit
     copy = tmp_path / "copy"
     _copy_open_store(source, copy)
     os.truncate(_newest_log(copy), 0)
-    assert _count_batches(copy) == 2
+    assert _count_batches("rocks", copy) == 2
     engine.close()
 
 
@@ -127,7 +169,7 @@ def test_rocksdb_uses_partitioned_indexes_and_filters(tmp_path: Path) -> None:
     A single index block for two million rows would not fit in a shard of the block cache, so every seek would reread
     it.
     """
-    engine = RocksEngine(str(tmp_path / "engine"))
+    engine = open_engine("rocks", tmp_path / "engine")
     _write(engine, 1)
     engine.close()
     options = max((tmp_path / "engine").glob("OPTIONS-*")).read_text()
@@ -136,33 +178,30 @@ def test_rocksdb_uses_partitioned_indexes_and_filters(tmp_path: Path) -> None:
     assert "pin_top_level_index_and_filter=true" in options
 
 
-def test_opening_a_damaged_store_raises_corruption_error_with_a_hint(tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", DISK_ENGINES)
+def test_opening_a_damaged_store_raises_corruption_error_with_a_hint(name: str, tmp_path: Path) -> None:
     source = tmp_path / "db"
-    engine = RocksEngine(str(source))
+    engine = open_engine(name, source)
     _write(engine, 1)
     engine.sync()
     _flush(engine, source)
     engine.close()
-    path = next(source.glob("*.sst"))
+    path = _data_file(source)
     damaged = bytearray(path.read_bytes())
-    damaged[len(damaged) // 2] ^= 0xFF
+    damaged[len(damaged) // 2 if name == "rocks" else 1_000] ^= (
+        0xFF  # The engine reads this block when it opens.
+    )
     path.write_bytes(damaged)
     with pytest.raises(CorruptionError, match=r"is damaged: Corruption: .*") as caught:
-        RocksEngine(str(source))
+        open_engine(name, source)
     assert "\n" not in caught.value.message
     assert "Replace this node" in caught.value.hint
 
 
-def test_opening_a_store_twice_reports_that_it_is_in_use(tmp_path: Path) -> None:
-    engine = RocksEngine(str(tmp_path / "db"))
-    with pytest.raises(StoreError, match="is in use by another process"):
-        RocksEngine(str(tmp_path / "db"))
-    engine.close()
-
-
-def test_damaged_block_raises_instead_of_ending_the_scan_early(tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", DISK_ENGINES)
+def test_damaged_block_raises_instead_of_ending_the_scan_early(name: str, tmp_path: Path) -> None:
     source = tmp_path / "db"
-    engine = RocksEngine(str(source))
+    engine = open_engine(name, source)
     batch = WriteBatch()
     rng = Random(1)
     for number in range(4000):
@@ -171,11 +210,11 @@ def test_damaged_block_raises_instead_of_ending_the_scan_early(tmp_path: Path) -
     engine.sync()
     _flush(engine, source)
     engine.close()
-    path = next(source.glob("*.sst"))
+    path = _data_file(source)
     damaged = bytearray(path.read_bytes())
     damaged[len(damaged) // 2] ^= 0xFF
     path.write_bytes(damaged)
-    engine = RocksEngine(str(source))
+    engine = open_engine(name, source)
     for reverse in (False, True):
         scan = engine.iterate(b"0", b"1", reverse=reverse)
         with pytest.raises(CorruptionError, match="is damaged: Corruption"):
@@ -190,7 +229,7 @@ def test_damaged_block_raises_instead_of_ending_the_scan_early(tmp_path: Path) -
 
 
 def test_io_error_during_close_raises_store_error(tmp_path: Path) -> None:
-    engine = RocksEngine(str(tmp_path / "db"))
+    engine = open_engine("rocks", tmp_path / "db")
     _write(engine, 1)
     engine.sync()
     # Deleting the files one by one would race with RocksDB, which deletes its first manifest in the background.
@@ -199,12 +238,13 @@ def test_io_error_during_close_raises_store_error(tmp_path: Path) -> None:
         engine.close()
 
 
-def test_read_of_a_damaged_block_calls_the_fatal_error_handler(tmp_path: Path) -> None:
-    """Reading a corrupt RocksDB block must stop the node. If only the SQL statement failed, the node would keep
+@pytest.mark.parametrize("name", DISK_ENGINES)
+def test_read_of_a_damaged_block_calls_the_fatal_error_handler(name: str, tmp_path: Path) -> None:
+    """Reading a corrupt block must stop the node. If only the SQL statement failed, the node would keep
     leading ranges that it cannot serve.
     """
     source = tmp_path / "db"
-    engine = RocksEngine(str(source))
+    engine = open_engine(name, source)
     batch = WriteBatch()
     for number in range(200):
         batch.put(b"%03d" % number, Random(number).randbytes(1_000))
@@ -213,9 +253,11 @@ def test_read_of_a_damaged_block_calls_the_fatal_error_handler(tmp_path: Path) -
     _flush(engine, source)
     engine.close()
     failures: list[BaseException] = []
-    engine = RocksEngine(str(source), failures.append)
-    with next(source.glob("*.sst")).open("r+b") as table:
-        table.seek(1_000)
+    engine = open_engine(name, source, failures.append)
+    with _data_file(source).open("r+b") as table:
+        table.seek(
+            1_000 if name == "rocks" else 2 * 8192
+        )  # SQLite has the root of its tree in the third page.
         table.write(bytes(100))
     with pytest.raises(CorruptionError):
         engine.get(b"000")
@@ -224,3 +266,55 @@ def test_read_of_a_damaged_block_calls_the_fatal_error_handler(tmp_path: Path) -
         list(engine.iterate(b"0", b"1"))
     assert len(failures) == 2
     engine.close()
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("name", DISK_ENGINES)
+@pytest.mark.parametrize("kills", only_in_gate([2], [2, 25], reason="The gate kills the writer twice."))
+def test_p3_killed_process_leaves_a_prefix_of_its_batches_with_all_synced_ones(
+    name: str, kills: int, tmp_path: Path
+) -> None:
+    assert _count_batches(name, tmp_path) == 0
+    rng = Random(1)
+    for _ in range(kills):
+        command = [sys.executable, "-c", WRITER, name, str(tmp_path)]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, cwd=Path(__file__).parents[2]) as writer:
+            assert writer.stdout is not None
+            try:
+                synced = {int(writer.stdout.readline())}
+                wanted = rng.randint(2, 8)
+                while len(synced) < wanted:
+                    synced.add(int(writer.stdout.readline()))
+            finally:
+                writer.kill()
+            synced.update(map(int, writer.stdout))
+        count = _count_batches(name, tmp_path)
+        assert count >= max(synced)
+        with closing(open_engine(name, tmp_path)) as engine:
+            assert list(engine.iterate(b"bulk/", b"bulk0")) == [(b"bulk/%06d" % count, bytes(200_000))]
+
+
+@pytest.mark.parametrize("name", DISK_ENGINES)
+def test_p1_full_disk_fails_the_engine_for_good_and_loses_no_synced_batch(name: str, tmp_path: Path) -> None:
+    require(Capability.MOUNTS)
+    with closing(SmallDisk(tmp_path / "disk", 8 * 1024 * 1024)) as disk:
+        path = disk.directory / "db"
+        engine = open_engine(name, path)
+        _write(engine, 1)
+        engine.sync()
+        disk.fill()
+        synced = 1
+        with pytest.raises(StoreError, match=r"No space left|disk is full"):
+            for number in range(2, 100_000):
+                _write(engine, number)
+                engine.sync()
+                synced = number
+        disk.release()
+        with pytest.raises(StoreError):
+            _write(engine, synced + 2)
+        with pytest.raises(StoreError):
+            engine.sync()
+        with suppress(StoreError):  # RocksDB reports its failure once more.
+            engine.close()
+        del engine
+        assert _count_batches(name, path) in (synced, synced + 1)
