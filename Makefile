@@ -8,7 +8,7 @@ PYTHONS := /usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11 
 first_python_before = $(shell for python in $(PYTHONS); do \
 	$$python -c 'import ensurepip, sys; sys.exit(not (3, 11) <= sys.version_info < ($(1), $(2)))' 2>/dev/null \
 	&& echo $$python && break; done)
-# Python 3.15 is the last resort, because it has no storage on disk.
+# Python 3.15 is the last resort, because it has only the SQLite engine, and cannot run the tests of RocksDB.
 PYTHON ?= $(or $(call first_python_before,3,15),$(call first_python_before,4,0),python3)
 VENV := .venv
 BIN := $(VENV)/bin

@@ -38,6 +38,7 @@ BENCHMARKS = {
 """The command for each marker of `PAGE`."""
 DETAILS = {
     "aged": "size/aged.py",
+    "engines": "size/engines.py",
     "sentences": "queries/vectors.py --data sentences",
     "sequences": "transactions/sequences.py",
     "scale": "cluster/scale.py --nodes 3 10 30 100",

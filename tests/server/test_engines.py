@@ -11,6 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 import txndb
+from bench.support.clusters import read_metrics
 from tests.support.breadth import only_in_gate
 from tests.support.releases import LAST_RELEASE, extract
 from tests.support.waiting import wait_until
@@ -28,6 +29,7 @@ sys.modules["rocksdict"] = None
 txndb.host.wheels.PYTHON_HAS_ALL_WHEELS = False
 """
 DIRECTIONS = [("rocksdb", "sqlite"), ("sqlite", "rocksdb")]
+FILES = "txndb_snapshot_files_total"
 DIGEST = "SELECT count(*), sum(hashtext(v)) FROM t"
 
 
@@ -61,7 +63,9 @@ def test_new_directory_uses_rocksdb_where_that_is_installed(tmp_path):
     assert (tmp_path / "default" / "engine").is_dir()
 
 
-def test_embedded_database_uses_sqlite_without_rocksdict_and_keeps_it_afterwards(without_rocksdict, monkeypatch):
+def test_embedded_database_uses_sqlite_without_rocksdict_and_keeps_it_afterwards(
+    without_rocksdict, monkeypatch
+):
     run("./bank.db", "CREATE TABLE t AS SELECT 7")
     assert Path("bank.db/engine").read_text() == "sqlite\n"
     monkeypatch.setattr(wheels, "PYTHON_HAS_ALL_WHEELS", True)
@@ -88,9 +92,13 @@ def test_broken_installation_does_not_silently_get_another_engine(without_rocksd
     ids=["start", "processes", "recover", "time-offset"],
 )
 @pytest.mark.breadth(reason="The gate gets the same error from an embedded database.")
-def test_command_on_a_rocksdb_directory_names_a_suitable_python_and_creates_no_file(without_rocksdict, command):
+def test_command_on_a_rocksdb_directory_names_a_suitable_python_and_creates_no_file(
+    without_rocksdict, command
+):
     os.mkdir("engine")
-    done = subprocess.run([sys.executable, "-m", "txndb.shell.cli", *command.split()], capture_output=True, text=True)
+    done = subprocess.run(
+        [sys.executable, "-m", "txndb.shell.cli", *command.split()], capture_output=True, text=True
+    )
     assert done.returncode == 1 and ADVICE in done.stderr and "Traceback" not in done.stderr
     assert os.listdir() == ["engine"]
 
@@ -161,7 +169,9 @@ def test_further_processes_get_the_engine_of_the_directory(tmp_path):
 @pytest.mark.breadth(reason="The gate makes the same check with RocksDB.")
 def test_forking_with_an_open_sqlite_database_neither_hangs_the_child_nor_harms_the_parent(without_rocksdict):
     program = Path(__file__).parents[1] / "client" / "forking.py"
-    done = subprocess.run([sys.executable, "-W", "ignore::DeprecationWarning", program], capture_output=True, text=True)
+    done = subprocess.run(
+        [sys.executable, "-W", "ignore::DeprecationWarning", program], capture_output=True, text=True
+    )
     assert (done.stdout, done.stderr) == ("4\n", "")
 
 
@@ -224,8 +234,13 @@ def test_cluster_changes_its_engine_by_replacing_nodes_between_bulk_loads(tmp_pa
         digest = run(first.url, DIGEST)
         second = start_node(cluster, new)
         third = start_node(cluster, new)
+        assert bool(read_metrics(second, FILES)[FILES]) == (new == "rocksdb")
         run(second.url, f"BACKUP INTO '{tmp_path}/backup'", "DROP TABLE t")
-        run(second.url, f"RESTORE TABLE t FROM LATEST IN '{tmp_path}/backup'", "CREATE INDEX ON t (left(v, 800))")
+        run(
+            second.url,
+            f"RESTORE TABLE t FROM LATEST IN '{tmp_path}/backup'",
+            "CREATE INDEX ON t (left(v, 800))",
+        )
         for node in cluster.nodes:
             node.kill()
         for node in cluster.nodes:
