@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 import click
+from click.core import ParameterSource
 
 from txndb.server.lazygroup import Commands, LazyGroup
 
@@ -109,6 +110,7 @@ def _check_connection_wait(_context: click.Context, _option: click.Parameter, se
 @click.option(
     "--store",
     type=click.Choice(["rocksdb", "sqlite", "memory"]),
+    default="rocksdb",
     help="The storage engine. A data directory keeps the one with which it was created.  "
     "[default: rocksdb, or sqlite on a Python without RocksDB]",
 )
@@ -180,7 +182,7 @@ def start(
     advertise_sql: str | None,
     join: str,
     locality: str,
-    store: str | None,
+    store: str,
     connection_wait_seconds: float,
     drain_seconds: float,
     limits: tuple[str, ...],
@@ -207,6 +209,7 @@ def start(
         raise click.UsageError(
             "--processes requires --store rocksdb or sqlite, so that a restarted process keeps its data."
         )
+    is_store_given = click.get_current_context().get_parameter_source("store") is not ParameterSource.DEFAULT
     try:
         count = configs.parse_processes(processes)
         config = configs.ServerConfig(
@@ -215,7 +218,7 @@ def start(
             advertise_sql=configs.parse_advertise_sql(advertise_sql) if advertise_sql is not None else None,
             join=configs.parse_join(join),
             locality=configs.parse_locality(locality),
-            store=store,
+            store=store if is_store_given else None,
             connection_wait_s=connection_wait_seconds,
             drain_timeout_s=drain_seconds,
             limits=configs.parse_limits(limits),

@@ -44,7 +44,8 @@ from txndb.storage.sqlite_writer import Writer
 
 CACHE_BYTES_MIN: Final = 16 * 1024 * 1024
 SYNC_BYTES: Final = 1024 * 1024
-BEHIND_BYTES: Final = 12 * 1024 * 1024
+BEHIND_BYTES: Final = 8 * 1024 * 1024
+"""A commit of this many bytes of scattered rows takes about a second. A longer one would look like a stalled disk."""
 FORCED_SYNC_BYTES: Final = 32 * 1024 * 1024
 PAGE_ROWS_MIN: Final = 8
 PAGE_ROWS_MAX: Final = 512

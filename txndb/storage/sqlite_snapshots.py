@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from enum import Enum
 from itertools import accumulate, pairwise
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 import apsw
 import msgspec
@@ -92,7 +92,8 @@ class Snapshot:
 def _unpack(keys: bytes | None, key_lengths: str, values: bytes | None, value_lengths: str) -> Iterator[Row]:
     if key_lengths == "[]":
         return iter(())
-    return zip(_split(keys or b"", key_lengths), _split(values or b"", value_lengths), strict=True)  # type: ignore[arg-type]
+    all_keys = cast("list[bytes]", _split(keys or b"", key_lengths))
+    return zip(all_keys, _split(values or b"", value_lengths), strict=True)
 
 
 def _split(joined: bytes, encoded_lengths: str) -> list[bytes | Large]:

@@ -90,7 +90,9 @@ def test_power_loss_after_any_step_leaves_no_rows_of_the_partial_snapshot(monkey
     world.assert_consistent()
 
 
-@pytest.mark.parametrize("step", only_in_gate((4,), STEPS, reason="The gate crashes at one of the steps."))
+@pytest.mark.parametrize(
+    "step", only_in_gate((4,), range(1, 11), reason="The gate crashes at one of the steps.")
+)
 def test_power_loss_leaves_no_rows_of_the_partial_snapshot_in_an_engine_without_files(monkeypatch, step):
     monkeypatch.setattr(CrashEngine, "new_file", lambda engine: None)
     test_power_loss_after_any_step_leaves_no_rows_of_the_partial_snapshot(monkeypatch, step)
