@@ -304,7 +304,7 @@ def test_p1_full_disk_fails_the_engine_for_good_and_loses_no_synced_batch(name: 
         engine.sync()
         disk.fill()
         synced = 1
-        with pytest.raises(StoreError, match=r"No space left|disk is full"):
+        with pytest.raises(StoreError, match="No space left"):
             for number in range(2, 100_000):
                 _write(engine, number)
                 engine.sync()

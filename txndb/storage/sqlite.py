@@ -38,7 +38,7 @@ from txndb.host.platform import sync_directory
 from txndb.storage.engine import Pair, SortedFile, WriteBatch
 from txndb.storage.sqlite_layers import Layers, Memtable, Page
 from txndb.storage.sqlite_locks import STORE_LOCKS
-from txndb.storage.sqlite_schema import DATABASE_NAME, convert_error, create, exists, log_path
+from txndb.storage.sqlite_schema import DATABASE_NAME, convert_error, create, describe, exists, log_path
 from txndb.storage.sqlite_snapshots import Large, Row, Snapshots
 from txndb.storage.sqlite_writer import Writer
 
@@ -246,7 +246,7 @@ class SqliteEngine:
         try:
             yield
         except BaseException as error:
-            self._failed = f"{failure}: {error}"
+            self._failed = f"{failure}: {describe(error)}"
             if isinstance(error, apsw.Error | OSError):
                 raise convert_error(error, self._directory, failure) from error
             raise

@@ -14,6 +14,7 @@ The tables are:
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Callable
 from pathlib import Path
@@ -129,7 +130,12 @@ def convert_error(error: apsw.Error | OSError, directory: Path, failure: str) ->
     """Return a `CorruptionError` if the store is damaged, or else a `StoreError` that begins with `failure`."""
     if isinstance(error, apsw.CorruptError | apsw.NotADBError):
         return _damaged(directory, f"{error} in {directory / DATABASE_NAME}")
-    return StoreError(f"{failure}: {error}")
+    return StoreError(f"{failure}: {describe(error)}")
+
+
+def describe(error: BaseException) -> str:
+    """Return an error's message. A full disk gets the system's words, as in the node's other messages."""
+    return os.strerror(errno.ENOSPC) if isinstance(error, apsw.FullError) else str(error)
 
 
 def _damaged(directory: Path, damage: str) -> CorruptionError:
