@@ -10,6 +10,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
+from time import sleep
 from urllib.parse import urlsplit
 
 import asyncpg
@@ -71,7 +72,7 @@ def test_client_gives_up_its_turn_while_it_waits_for_a_lock(world, driver):
     def client():
         with closing(BLOCKING[driver](world.postgres_url)) as conn:
             n = value(conn, INCREMENT)
-            time.sleep(1)
+            world.wait(1)
             conn.commit()
             return n
 
@@ -138,7 +139,7 @@ def test_listeners_wait_in_virtual_time(world):
             return [notify.payload for notify in conn.notifies]
 
     def sender():
-        time.sleep(1)
+        world.wait(1)
         world.connect(autocommit=True).execute("NOTIFY news, 'hello'")
 
     assert world.run(with_psycopg, with_psycopg2, sender, timeout=5)[:2] == [["hello"]] * 2
@@ -173,7 +174,7 @@ def test_first_exception_stops_a_client_that_waits_in_its_driver(world, driver):
             value(conn, "SELECT pg_sleep(1000)")
 
     def failing():
-        time.sleep(1)
+        world.wait(1)
         raise LookupError
 
     thread_count = threading.active_count()
@@ -247,7 +248,7 @@ def test_threads_executors_and_locks_of_the_application_take_turns(world):
 
 def test_all_clocks_show_the_time_of_the_database(world):
     def client():
-        time.sleep(60)
+        sleep(60)
         (database_time,) = world.connect().execute("SELECT now()").fetchone()
         times = datetime.now(UTC), datetime.fromtimestamp(time.time(), UTC), datetime.now().astimezone()
         assert all(abs(own - database_time) < timedelta(seconds=0.5) for own in times)

@@ -4,7 +4,7 @@ import asyncio
 import inspect
 import itertools
 import re
-import time
+from time import sleep as sleep_in_thread
 from urllib.parse import urlsplit
 
 from txndb.testing.explore.outcomes import sqlstate_of
@@ -137,9 +137,9 @@ def _await(awaitable):
 
 
 def sleep(seconds):
-    """Sleep without blocking the event loop, if the program runs on one."""
+    """Let virtual time pass, without blocking the event loop, if the program runs on one."""
     if asyncio._get_running_loop() is None:
-        time.sleep(seconds)
+        sleep_in_thread(seconds)
     else:
         _await(asyncio.sleep(seconds))
 
