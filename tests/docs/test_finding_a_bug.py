@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.breadth import only_in_gate
 from tests.support.client.pytest_run import run_pytest
 
 
@@ -35,7 +36,14 @@ def assert_prints(directory, tests, expected):
     assert "connection 1" not in output, "a connection was not attributed to its client"
 
 
-@pytest.mark.parametrize("step", TUTORIAL_STEPS)
+@pytest.mark.parametrize(
+    "step",
+    only_in_gate(
+        ("README", "lost update", "fixed"),
+        TUTORIAL_STEPS,
+        reason="The gate finds a deadlock and a fault's effect among the planted bugs.",
+    ),
+)
 def test_tutorial_step_has_the_described_result(tmp_path, step):
     assert_prints(tmp_path, *TUTORIAL_STEPS[step])
 
