@@ -265,3 +265,12 @@ def test_all_clocks_show_the_time_of_the_database(world):
 def test_date_that_the_test_has_set_is_kept(world, time_machine):
     time_machine.move_to(datetime(1999, 5, 5, tzinfo=UTC))
     assert world.run(lambda: datetime.now(UTC).year) == [1999]
+
+
+def test_psycopg_connects_without_its_wait_in_c(world, monkeypatch):
+    """psycopg 3.3.11 has these two functions, and chooses the one in C. Version 3.3.9 has neither."""
+    in_python = object()
+    monkeypatch.setattr(psycopg.waiting, "wait_connect", object(), raising=False)
+    monkeypatch.setattr(psycopg.waiting, "wait_connect_gen", in_python, raising=False)
+    assert world.postgres_url
+    assert psycopg.waiting.wait_connect is in_python

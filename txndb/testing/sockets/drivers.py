@@ -21,6 +21,8 @@ def adapt_drivers(patches: Patches) -> None:
     if waiting := _import_if_usable("psycopg.waiting"):
         patches.replace(waiting, "DefaultSelector", Selector)
         patches.replace(waiting, "wait", waiting.wait_selector)
+        if hasattr(waiting, "wait_connect_gen"):  # Newer versions also wait in C while they connect.
+            patches.replace(waiting, "wait_connect", waiting.wait_connect_gen)
         connection_class = import_module("psycopg").BaseConnection
         patches.replace(connection_class, "cancel", _without_libpq(connection_class.cancel))
     if psycopg2 := _import_if_usable("psycopg2"):
