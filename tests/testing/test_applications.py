@@ -11,6 +11,7 @@ from fastapi.testclient import TestClient
 
 from tests.support.breadth import only_in_gate
 from tests.support.client.exploring import failure_of
+from tests.support.client.pytest_run import run_pytest
 from txndb.testing.world import SimulatedCluster
 
 SCHEMA = "CREATE TABLE posts (id int PRIMARY KEY, likes int); INSERT INTO posts VALUES (1, 0)"
@@ -107,3 +108,47 @@ def test_lost_update_is_found_with_its_lines_and_repeats_from_its_seed(explorer_
 def test_corrected_application_passes_under_all_faults(explorer_of, name):
     passed = explorer_of(name)(locks=1, seeds=25)
     assert passed.ok and passed.failed and passed.unknown
+
+
+DJANGO_WITH_ASYNC_CLIENTS = f"""
+import django
+import pytest
+from django.conf import settings
+from django.db import connection
+from django.http import HttpResponse
+from django.test import AsyncClient
+from django.urls import path
+
+from txndb.testing.errors import ExplorationError
+
+
+def like(request):
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT likes FROM posts")
+        cursor.execute("UPDATE posts SET likes = %s + 1", cursor.fetchone())
+    return HttpResponse()
+
+
+urlpatterns = [path("like", like)]
+
+
+async def visit():
+    await AsyncClient().post("/like")
+
+
+def test_it(txndb_world):
+    settings.configure(DATABASES=dict(default=txndb_world.django_database), ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"])
+    django.setup()
+
+    def every_like_counts(conn):
+        return conn.execute("SELECT likes FROM posts").fetchone() == (6,)
+
+    with pytest.raises(ExplorationError, match="the invariant failed"):
+        txndb_world.explore({SCHEMA!r}, [visit] * 2, every_like_counts, faults=[], seeds=5, shrink_runs=0)
+"""
+
+
+@pytest.mark.breadth(reason="Django's settings are global, so this needs a process of its own.")
+def test_lost_update_in_a_blocking_django_view_is_found_by_async_clients(tmp_path):
+    output = run_pytest(tmp_path, "--txndb-seed=1", tests=DJANGO_WITH_ASYNC_CLIENTS)
+    assert "1 passed" in output, output

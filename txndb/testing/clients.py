@@ -20,7 +20,7 @@ from weakref import WeakKeyDictionary
 
 from txndb.client.waiting import finish
 from txndb.testing.connection_faults import ConnectionFaults
-from txndb.testing.django import django_connections_of
+from txndb.testing.django import django_connections_of, own_django_thread
 
 T = TypeVar("T")
 StartThread = Callable[[Callable[[], None]], None]
@@ -70,7 +70,8 @@ class Client:
         """Await the coroutine as this client. The calling task must do nothing else."""
         CURRENT_CLIENT.set(self)
         self._coroutine = coroutine
-        return await coroutine
+        with own_django_thread():
+            return await coroutine
 
     async def run_as_thread(self, start: StartThread, function: Callable[[], T]) -> T:
         """Call the function as this client, in a thread of its own."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from importlib import import_module
 from typing import Any
 
 
@@ -22,9 +23,13 @@ def django_database(hosts: Sequence[str], ports: Sequence[int]) -> dict[str, Any
     }
 
 
+def _is_in_use() -> bool:
+    return "django.db" in sys.modules and sys.modules["django.conf"].settings.configured
+
+
 def _connections() -> list[Any]:
     """Return the calling thread's handles for Django's PostgreSQL databases."""
-    if "django.db" not in sys.modules or not sys.modules["django.conf"].settings.configured:
+    if not _is_in_use():
         return []
     return [handle for handle in sys.modules["django.db"].connections.all() if handle.vendor == "postgresql"]
 
@@ -46,3 +51,24 @@ def django_connections_of(client_name: str) -> Iterator[None]:
         yield
     finally:
         close_django_connections()
+
+
+@contextmanager
+def own_django_thread() -> Iterator[None]:
+    """Give the calling task a thread and connections of its own for the ORM, as Django's ASGI handler does.
+
+    Otherwise all async clients would share one thread, in which their blocking views could never overlap.
+    """
+    if not _is_in_use():
+        yield
+        return
+    library = import_module("asgiref.sync")
+    # Leaving this context with `async with` would wait for a statement that may never end.
+    context = library.ThreadSensitiveContext()
+    library.SyncToAsync.thread_sensitive_context.set(context)
+    try:
+        yield
+    finally:
+        if executor := library.SyncToAsync.context_to_thread_executor.pop(context, None):
+            executor.submit(close_django_connections)
+            executor.shutdown(wait=False)

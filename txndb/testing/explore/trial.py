@@ -12,14 +12,14 @@ import random
 import traceback
 from collections.abc import AsyncIterator, Callable, Coroutine
 from concurrent.futures import Future
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from typing import Any, Final
 
 from txndb.client.waiting import finish
 from txndb.errors.sqlstate import SqlState
 from txndb.testing.clients import Client, in_thread, is_application, run_together
-from txndb.testing.django import close_django_connections
+from txndb.testing.django import close_django_connections, own_django_thread
 from txndb.testing.django_requests import keep_exceptions_apart
 from txndb.testing.errors import ClientStopped, UsageError, WorldError
 from txndb.testing.explore.outcomes import (
@@ -208,7 +208,8 @@ class Trial:
             if self._is_over:
                 return
             self.started.append(operation._replace(start_s=cluster.now_s - self._began_s))
-            await self._run_operation(client, step, node, operation)
+            with own_django_thread() if step.is_async else nullcontext():
+                await self._run_operation(client, step, node, operation)
 
     async def _run_operation(self, client: Client, step: Step, node: int, operation: Operation) -> None:
         history = self._cluster.history
