@@ -16,7 +16,9 @@ from urllib.parse import urlsplit
 import asyncpg
 import psycopg
 import psycopg2
+import psycopg_pool
 import pytest
+import sqlalchemy
 
 import txndb
 from tests.support.client.exploring import COUNTER
@@ -274,3 +276,21 @@ def test_psycopg_connects_without_its_wait_in_c(world, monkeypatch):
     monkeypatch.setattr(psycopg.waiting, "wait_connect_gen", in_python, raising=False)
     assert world.postgres_url
     assert psycopg.waiting.wait_connect is in_python
+
+
+@pytest.mark.breadth(reason="The gate empties pools that name their port.")
+def test_pools_that_do_not_name_their_port_are_emptied_between_seeds(monkeypatch):
+    def with_engine():
+        with engine.begin() as conn:
+            conn.exec_driver_sql(INCREMENT)
+
+    def with_pool():
+        with pool.connection() as conn:
+            conn.execute(INCREMENT)
+
+    with SimulatedCluster(nodes=1, compatibility="postgres18") as world:
+        url = world.postgres_url
+        engine = sqlalchemy.create_engine("postgresql+psycopg2://", creator=lambda: psycopg2.connect(url))
+        monkeypatch.setenv("PGPORT", str(urlsplit(url).port))
+        with psycopg_pool.ConnectionPool("host=127.0.0.1 user=root dbname=defaultdb", min_size=1) as pool:
+            assert world.explore(COUNTER, [with_engine, with_pool], seeds=1, operations=1, faults=[]).ok == 2

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import inspect
+import os
 import re
 import sys
 from collections.abc import Callable, Collection, Iterator
@@ -23,8 +24,27 @@ class _Kind(NamedTuple):
     module: str
     name: str
     address_of: Callable[[Any], object]
-    """Returns something whose text contains the object's port number."""
+    """Returns something whose text contains the object's port number, or `_ANY_PORT`."""
     close: Callable[[Any], None]
+
+
+_ANY_PORT: Final = object()
+
+
+def _with_default_port(*address: object) -> object:
+    """Add the port that libpq takes from the environment if an address has none."""
+    return address, os.environ.get("PGPORT")
+
+
+def _address_of_engine(engine: Any) -> object:
+    # Without a port in its URL, an engine may get one from `creator` or `connect_args`, which it does not show.
+    if engine.url.port is None and engine.dialect.name == "postgresql" and engine.driver != "txndb":
+        return _ANY_PORT
+    return engine.url.port
+
+
+def _address_of_django_connection(handle: Any) -> object:
+    return handle.settings_dict.get("PORT") or (handle.vendor == "postgresql" and _with_default_port())
 
 
 def _dispose_engine(engine: Any) -> None:
@@ -55,7 +75,8 @@ def _terminate_asyncpg_connection(connection: Any) -> None:
 
 
 def _address_of_psycopg_pool(pool: Any) -> object:
-    return [part() if inspect.isfunction(part) else part for part in (pool.conninfo, pool.kwargs)]
+    parts = [part() if inspect.isfunction(part) else part for part in (pool.conninfo, pool.kwargs)]
+    return _with_default_port(*parts)
 
 
 _POOL: Final = _Kind("psycopg_pool", "ConnectionPool", _address_of_psycopg_pool, lambda pool: pool.close())
@@ -64,16 +85,16 @@ _KINDS: Final = (
     _Kind(
         "django.db.backends.base.base",
         "BaseDatabaseWrapper",
-        lambda handle: handle.settings_dict.get("PORT"),
+        _address_of_django_connection,
         _close_django_connection,
     ),
-    _Kind("sqlalchemy.engine.base", "Engine", lambda engine: engine.url.port, _dispose_engine),
+    _Kind("sqlalchemy.engine.base", "Engine", _address_of_engine, _dispose_engine),
     _POOL,
     _ASYNC_POOL,
     _Kind(
         "psycopg2.pool",
         "AbstractConnectionPool",
-        lambda pool: (pool._args, pool._kwargs),
+        lambda pool: _with_default_port(pool._args, pool._kwargs),
         _empty_psycopg2_pool,
     ),
     _Kind(
@@ -142,10 +163,11 @@ def _with_subclasses(base: type[object]) -> list[type]:
 
 def _names_a_port(kind: _Kind, candidate: object, port_numbers: Collection[int]) -> bool:
     try:
-        address = repr(kind.address_of(candidate))
+        address = kind.address_of(candidate)
     except AttributeError:
         return False  # Its constructor has failed.
-    return any(int(number) in port_numbers for number in re.findall(r"\d{1,5}", address))
+    numbers = re.findall(r"\d{1,5}", repr(address))
+    return address is _ANY_PORT or any(int(number) in port_numbers for number in numbers)
 
 
 def _initialize_again(pool: Any) -> None:
