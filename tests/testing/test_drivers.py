@@ -21,7 +21,7 @@ import pytest
 import sqlalchemy
 
 import txndb
-from tests.support.client.exploring import COUNTER
+from tests.support.client.exploring import COUNTER, failure_of
 from tests.support.client.other_drivers import SESSIONS, through_driver
 from txndb.testing.world import SimulatedCluster
 
@@ -294,3 +294,12 @@ def test_pools_that_do_not_name_their_port_are_emptied_between_seeds(monkeypatch
         monkeypatch.setenv("PGPORT", str(urlsplit(url).port))
         with psycopg_pool.ConnectionPool("host=127.0.0.1 user=root dbname=defaultdb", min_size=1) as pool:
             assert world.explore(COUNTER, [with_engine, with_pool], seeds=1, operations=1, faults=[]).ok == 2
+
+
+@pytest.mark.breadth(reason="The gate checks the same advice for txndb's own driver.")
+def test_report_explains_a_connection_from_before_the_exploration():
+    with SimulatedCluster(nodes=1) as world, closing(psycopg.connect(world.postgres_url)) as conn:
+        failure = failure_of(
+            world.explore, COUNTER, [lambda: value(conn, INCREMENT)], faults=[], shrink_runs=0
+        )
+    assert "so create them in the setup" in str(failure)

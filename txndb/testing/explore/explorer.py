@@ -29,6 +29,10 @@ _NO_STATEMENT: Final = (
     "no statement of a client reached the cluster, so nothing was tested: let the clients use the cluster's "
     "connections, engines or postgres_url, and not a database that the application chose when it was imported"
 )
+_FAILED_BEFORE_ANY_STATEMENT: Final = (
+    "No statement of a client had reached the cluster. Connections, asyncpg pools and threads from an earlier run no "
+    "longer work, so create them in the setup."
+)
 _FAILS_WITHOUT_OPERATIONS: Final = (
     "The invariant also fails when no client runs, so all operations were kept."
 )
@@ -103,6 +107,8 @@ class Explorer:
         __tracebackhide__ = True
         if trial.error is not None:
             smallest, remarks = self._shrink(trial)
+            if self._simulates_application and not trial.statement_count:
+                remarks.append(_FAILED_BEFORE_ANY_STATEMENT)
             report = describe_failure(trial, smallest, passed_count, remarks)
             raise ExplorationError(report, trial.plan.seed, smallest.error)
 
