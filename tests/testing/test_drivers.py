@@ -303,3 +303,20 @@ def test_report_explains_a_connection_from_before_the_exploration():
             world.explore, COUNTER, [lambda: value(conn, INCREMENT)], faults=[], shrink_runs=0
         )
     assert "so create them in the setup" in str(failure)
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+def test_thread_that_still_waits_in_its_driver_ends_quietly_with_the_run(world, driver, monkeypatch):
+    def in_background():
+        with closing(BLOCKING[driver](url)) as conn:
+            value(conn, "SELECT pg_sleep(1000)")
+
+    def client():
+        threading.Thread(target=in_background).start()
+        world.wait(0.1)
+
+    url = world.postgres_url
+    unhandled = []
+    monkeypatch.setattr(threading, "excepthook", unhandled.append)
+    world.run(client)
+    assert not unhandled

@@ -112,6 +112,9 @@ class ClientThread:
                 else:
                     self.suspend(self.can_resume)
                 self._work()
+        except Exception:
+            if not self.must_stop:  # Stopping breaks the connection on which a driver waits.
+                raise
         finally:
             _local.client = None
             self.is_done = True
