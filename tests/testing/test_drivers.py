@@ -2,12 +2,13 @@
 
 import asyncio
 import io
+import multiprocessing
 import select
 import socket
 import threading
 import time
 import uuid
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from time import sleep
@@ -23,6 +24,7 @@ import sqlalchemy
 import txndb
 from tests.support.client.exploring import COUNTER, failure_of
 from tests.support.client.other_drivers import SESSIONS, through_driver
+from txndb.testing.virtual.scheduler import current_scheduler
 from txndb.testing.world import SimulatedCluster
 
 INCREMENT = "UPDATE counter SET n = n + 1 RETURNING n"
@@ -320,3 +322,11 @@ def test_thread_that_still_waits_in_its_driver_ends_quietly_with_the_run(world, 
     monkeypatch.setattr(threading, "excepthook", unhandled.append)
     world.run(client)
     assert not unhandled
+
+
+@pytest.mark.breadth(reason="It forks a process, and waits for that in real time.")
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
+def test_client_can_use_a_pool_of_processes_whose_workers_are_no_clients(world):
+    assert world.postgres_url
+    with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
+        assert world.run(lambda: pool.submit(current_scheduler).result(), timeout=10_000) == [None]

@@ -25,6 +25,7 @@ from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Final, Protocol
 
+from txndb.host import platform
 from txndb.sim.machine.loop import VirtualLoop
 from txndb.sim.seeds import derive
 from txndb.testing.clients import Sender, is_application, sender_in_thread
@@ -232,6 +233,8 @@ class _Local(threading.local):
 
 
 _local: Final = _Local()
+# Nobody would give a forked child its next turn.
+platform.after_fork_in_child(lambda: setattr(_local, "client", None))
 
 
 def current_thread() -> ClientThread | None:

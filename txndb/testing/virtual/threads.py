@@ -28,6 +28,8 @@ _REAL_START: Final = threading.Thread.start
 _REAL_JOIN: Final = threading.Thread.join
 _REAL_SUBMIT: Final = ThreadPoolExecutor.submit
 _REAL_SHUTDOWN: Final = ThreadPoolExecutor.shutdown
+_WAITING_FOR_PROCESSES: Final = ("concurrent.futures.process", "multiprocessing.")
+"""The threads of these modules stay real. They wait on pipes, where they would keep their turn forever."""
 
 _adopted: Final[WeakKeyDictionary[threading.Thread, ref[ClientThread]]] = WeakKeyDictionary()
 _stand_ins: Final[WeakKeyDictionary[ThreadPoolExecutor, ThreadPoolExecutor]] = WeakKeyDictionary()
@@ -40,14 +42,15 @@ def adopts_threads() -> bool:
     return client is not None and (client.is_adopted or client.scheduler.sockets is not None)
 
 
-def _is_from_anyio(thread: threading.Thread) -> bool:
+def _takes_turns(thread: threading.Thread) -> bool:
     origin = getattr(thread, "_target", None) or type(thread)
-    return str(getattr(origin, "__module__", "")).startswith("anyio.")
+    module = str(getattr(origin, "__module__", ""))
+    return module.startswith("anyio.") or (adopts_threads() and not module.startswith(_WAITING_FOR_PROCESSES))
 
 
 def _start(thread: threading.Thread) -> None:
     scheduler = current_scheduler()
-    if scheduler is None or thread.ident is not None or not (adopts_threads() or _is_from_anyio(thread)):
+    if scheduler is None or thread.ident is not None or not _takes_turns(thread):
         with outside_the_simulation():
             return _REAL_START(thread)
     client_thread = ClientThread(scheduler, partial(_call_for, CURRENT_CLIENT.get(), thread.run), thread)
