@@ -256,7 +256,7 @@ def test_all_clocks_show_the_time_of_the_database(world):
         (database_time,) = world.connect().execute("SELECT now()").fetchone()
         times = datetime.now(UTC), datetime.fromtimestamp(time.time(), UTC), datetime.now().astimezone()
         assert all(abs(own - database_time) < timedelta(seconds=0.5) for own in times)
-        assert time.strftime("%Y") == "2023"
+        assert time.strftime("%Y") == time.ctime()[-4:] == time.asctime()[-4:] == "2023"
         with ThreadPoolExecutor(1) as real:
             assert real.submit(time.time).result() >= real_s
         return database_time

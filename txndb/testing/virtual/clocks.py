@@ -16,6 +16,8 @@ from txndb.sim.machine.clocks import EPOCH_US
 from txndb.testing.virtual.scheduler import Scheduler, current_scheduler
 
 _REAL_SLEEP: Final = time.sleep
+_REAL_ASCTIME: Final = time.asctime
+_REAL_CTIME: Final = time.ctime
 
 
 class _MonotonicClock:
@@ -54,7 +56,18 @@ def _sleep(seconds: float) -> None:
         scheduler.sleep_us(math.ceil(seconds * 1e6))
 
 
+def _asctime(*moment: time.struct_time) -> str:
+    """Format a time. time-machine leaves out this function and `ctime`, which read the clock in C."""
+    return _REAL_ASCTIME(*moment or [time.localtime()])
+
+
+def _ctime(seconds: float | None = None, /) -> str:
+    return _REAL_CTIME(time.time() if seconds is None else seconds)
+
+
 REPLACEMENTS: Final[dict[object, object]] = {
+    _REAL_ASCTIME: staticmethod(_asctime),
+    _REAL_CTIME: staticmethod(_ctime),
     **_MonotonicClock(time.monotonic, time.monotonic_ns).replacements(),
     **_MonotonicClock(time.perf_counter, time.perf_counter_ns).replacements(),
     _REAL_SLEEP: staticmethod(_sleep),  # Like a built-in function, it must not become a method in a class.

@@ -19,6 +19,7 @@ from txndb.testing.virtual.scheduler import current_scheduler
 _NAMES: Final = frozenset(
     (
         *("sleep", "monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns", "_time", "time"),
+        *("asctime", "ctime"),
         *("Lock", "RLock", "_allocate_lock", "SimpleQueue"),
         *("select", "poll", "new_event_loop", "urandom", "_urandom"),
     )
