@@ -9,7 +9,7 @@ import threading
 import time
 import uuid
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
-from contextlib import closing
+from contextlib import asynccontextmanager, closing
 from datetime import UTC, datetime, timedelta
 from time import sleep
 from urllib.parse import urlsplit
@@ -330,3 +330,21 @@ def test_client_can_use_a_pool_of_processes_whose_workers_are_no_clients(world):
     assert world.postgres_url
     with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
         assert world.run(lambda: pool.submit(current_scheduler).result(), timeout=10_000) == [None]
+
+
+@pytest.mark.breadth(reason="The gate checks the source lines of plain coroutines.")
+def test_report_names_the_line_in_an_async_generator():
+    @asynccontextmanager
+    async def transaction():
+        async with await psycopg.AsyncConnection.connect(world.postgres_url) as conn:
+            yield conn
+            await conn.commit()
+
+    async def client():
+        async with transaction() as conn:
+            await conn.execute(INCREMENT)
+
+    with SimulatedCluster(nodes=1) as world:
+        assert world.postgres_url
+        failure = failure_of(world.explore, COUNTER, [client], lambda: False, faults=[], shrink_runs=0)
+    assert ": await conn.commit()" in str(failure)

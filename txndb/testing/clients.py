@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import inspect
 import sys
 import sysconfig
@@ -14,7 +15,7 @@ from contextvars import Context, ContextVar, copy_context
 from functools import partial
 from os.path import dirname, join
 from random import Random
-from types import FrameType
+from types import AsyncGeneratorType, FrameType
 from typing import Any, Final, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -156,11 +157,22 @@ def _first_source_line(frames: Iterable[FrameType]) -> SourceLine | None:
 
 def _suspended_frames(coroutine: Any) -> list[FrameType]:
     """Return the frames of a coroutine and of those that it awaits, beginning with the innermost."""
-    frames = []
-    while frame := getattr(coroutine, "cr_frame", None):
+    frames: list[FrameType] = []
+    while True:
+        if frame := getattr(coroutine, "cr_frame", None):
+            coroutine = coroutine.cr_await
+        elif (generator := _generator_behind(coroutine)) and (frame := generator.ag_frame):
+            coroutine = generator.ag_await
+        else:
+            return frames[::-1]
         frames.append(frame)
-        coroutine = coroutine.cr_await
-    return frames[::-1]
+
+
+def _generator_behind(awaitable: object) -> AsyncGeneratorType[Any, Any] | None:
+    """Return the async generator that an awaitable resumes. No attribute of the awaitable leads to it."""
+    if type(awaitable).__name__ not in ("async_generator_asend", "async_generator_athrow"):
+        return None
+    return next(filter(inspect.isasyncgen, gc.get_referents(awaitable)), None)
 
 
 def fulfill(future: Future[T], function: Callable[[], T]) -> None:
