@@ -348,3 +348,14 @@ def test_report_names_the_line_in_an_async_generator():
         assert world.postgres_url
         failure = failure_of(world.explore, COUNTER, [client], lambda: False, faults=[], shrink_runs=0)
     assert ": await conn.commit()" in str(failure)
+
+
+def test_pool_of_the_test_works_in_a_run_and_stays_closed_afterwards(world):
+    def client():
+        with pool.connection() as conn:
+            return value(conn, INCREMENT)
+
+    with psycopg_pool.ConnectionPool(world.postgres_url, min_size=1, open=True) as pool:
+        assert world.run(client) + world.run(client) == [1, 2]
+    with pytest.raises(psycopg_pool.PoolClosed):
+        pool.getconn()

@@ -5,6 +5,7 @@ import bdb
 import itertools
 import re
 import signal
+import threading
 import time
 from contextlib import suppress
 
@@ -225,6 +226,18 @@ def test_planted_bug_is_found_through_a_url(world, name, driver):
 def test_clients_that_never_reach_the_cluster_test_nothing(world):
     with pytest.raises(UsageError, match="no statement of a client reached the cluster"):
         world.explore(COUNTER, [lambda conn: None], lambda conn: increment(conn), seeds=1)
+
+
+@pytest.mark.breadth(reason="The gate has the case without a thread.")
+def test_thread_of_the_setup_that_only_polls_tests_nothing(world):
+    def poll():
+        with world.connect() as conn:
+            for _ in range(50):
+                conn.execute("SELECT 1")
+
+    assert world.postgres_url
+    with pytest.raises(UsageError, match="nothing was tested"):
+        world.explore(lambda: threading.Thread(target=poll).start(), [lambda: world.wait(0.1)], seeds=1)
 
 
 def test_shrinking_counts_runs_and_says_when_it_stops_early(world, monkeypatch):

@@ -10,6 +10,7 @@ from txndb.testing.clients import CURRENT_CLIENT, Client, SourceLine
 from txndb.testing.connection_faults import ConnectionFaults
 
 EVENTS_MAX: Final = 200
+SETUP: Final = "the setup"
 
 
 class Event(NamedTuple):
@@ -30,6 +31,7 @@ class History:
         self.has_ignored_failure = False
         """Whether a client has sent a failed transaction anything but a rollback."""
         self.statement_count = 0
+        """The clients' statements. A thread of the setup counts only if it writes, as a worker does for the clients."""
         self._now_s = now_s
         self._began_s = 0.0
         self._events: deque[Event] = deque(maxlen=EVENTS_MAX)
@@ -54,7 +56,8 @@ class History:
             self._events.append(Event(self._now_s() - self._began_s, actor, text))
 
     def add_statement(self, actor: str, sql: str, source: SourceLine | None) -> None:
-        self.statement_count += 1
+        if actor != SETUP or not sql.lstrip().upper().startswith(("SELECT", "BEGIN", "COMMIT", "ROLLBACK")):
+            self.statement_count += 1
         self._events.append(Event(self._now_s() - self._began_s, actor, sql, source, is_statement=True))
 
     def client_of(self, connection: object, application_name: str) -> Client:

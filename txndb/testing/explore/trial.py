@@ -36,7 +36,7 @@ from txndb.testing.explore.outcomes import (
 from txndb.testing.explore.plans import NODE_FAULTS, Operation, Plan, draw_connection_faults
 from txndb.testing.explore.program import Program, Step, is_generator
 from txndb.testing.explore.target import Cluster
-from txndb.testing.history import Event
+from txndb.testing.history import SETUP, Event
 from txndb.testing.interrupts import ends_the_test
 
 INVARIANT: Final = "the invariant"
@@ -87,7 +87,7 @@ class Trial:
         random.seed(self.plan.seed)
         is_set_up: Future[None] = Future()
         is_tested: Future[None] = Future()
-        setup = Client("the setup")
+        setup = Client(SETUP)
         lifetime = asyncio.create_task(
             self._run_as(setup, program.setup, partial(self._set_up_and_tear_down, is_set_up, is_tested))
         )

@@ -174,8 +174,7 @@ def _initialize_again(pool: Any) -> None:
     """Call the constructor of psycopg's pool again, with the arguments that the pool has kept."""
     library = sys.modules["psycopg_pool"]
     base = next(base for base in type(pool).__mro__ if base.__module__.startswith(library.__name__))
-    for name in _USES_OF_A_POOL:
-        vars(pool).pop(name, None)
+    _forget_first_use(pool)
     arguments = {
         name: vars(pool)[attribute]
         for name in inspect.signature(base).parameters
@@ -185,7 +184,16 @@ def _initialize_again(pool: Any) -> None:
     vars(base)["__init__"](pool, **arguments | {"open": False})
 
 
+def _forget_first_use(pool: Any) -> None:
+    for name in (*_USES_OF_A_POOL, "close"):
+        vars(pool).pop(name, None)
+
+
 def _open_at_first_use(pool: Any) -> None:
+    def close(*args: Any, **kwargs: Any) -> Any:
+        _forget_first_use(pool)
+        return pool.close(*args, **kwargs)
+
     def use(name: str, *args: Any, **kwargs: Any) -> Any:
         pool.open()
         return getattr(type(pool), name)(pool, *args, **kwargs)
@@ -194,5 +202,6 @@ def _open_at_first_use(pool: Any) -> None:
         await pool.open()
         return await getattr(type(pool), name)(pool, *args, **kwargs)
 
+    pool.close = close
     for name in _USES_OF_A_POOL:
         setattr(pool, name, partial(use_async if inspect.iscoroutinefunction(pool.open) else use, name))
