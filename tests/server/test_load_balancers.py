@@ -3,10 +3,13 @@
 Only their addresses, paths and system users are replaced.
 """
 
+import ctypes
 import os
 import random
 import shutil
 import signal
+import socket
+import struct
 import subprocess
 import tempfile
 import threading
@@ -30,6 +33,7 @@ RECIPE = ROOT / "cluster/load-balancing"
 SEARCH_PATH = f"{os.environ['PATH']}:/usr/sbin"
 HAPROXY = shutil.which("haproxy", path=SEARCH_PATH)
 PGBOUNCER = shutil.which("pgbouncer", path=SEARCH_PATH)
+SO_ATTACH_FILTER = 26
 ACCOUNTS = 100
 ATTEMPTS = 20
 CONFLICTS = {"40001", "40P01"}
@@ -243,3 +247,24 @@ def test_clients_of_both_balancers_log_in_cancel_and_survive_a_rolling_restart(c
     assert {key for (key,) in query(cluster, "SELECT id FROM transfers")} == set(transfers)
     assert dict(query(cluster, "SELECT id, balance FROM accounts")) == balances
     check_frozen_node(cluster, haproxy)
+
+
+def vanish(connection):
+    """Make the kernel drop every packet for a client, as if its machine had lost power."""
+    drop_all = ctypes.create_string_buffer(struct.pack("HBBI", 0x06, 0, 0, 0))
+    with socket.socket(fileno=os.dup(connection.fileno())) as sock:
+        sock.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("HP", 1, ctypes.addressof(drop_all)))
+
+
+@pytest.mark.breadth(reason="It waits for 40 seconds.")
+def test_vanished_clients_of_both_balancers_lose_their_locks(cluster, urls):
+    with ExitStack() as stack:
+        for account, url in enumerate(urls * 2):
+            connection = stack.enter_context(closing(psycopg.connect(url)))
+            connection.execute(f"UPDATE accounts SET balance = 1 WHERE id = {account}")
+            if account >= len(urls):  # These vanish while an answer is on its way.
+                connection.pgconn.send_query(b"SELECT pg_sleep(1)")
+            vanish(connection)
+        locking = "SELECT sum(balance) FROM (SELECT balance FROM accounts FOR UPDATE) locked"
+        query(cluster, f"SET statement_timeout = '45s'; {locking}")
+        assert query(cluster, locking) == [(0,)]

@@ -36,6 +36,7 @@ class Capability(Enum):
     NETWORK_FAULTS = "the privilege to create network namespaces and filter their packets"
     PACKET_DELAYS = "kernel support for delaying packets"
     MOUNTS = "the privilege to mount a tmpfs"
+    ENCRYPTED_DISKS = "the privilege to mount a disk image, or a kernel that encrypts ext4"
     ROCKSDICT = "rocksdict for the RocksDB engine, which needs Python 3.11 to 3.14"
 
     @property
@@ -74,6 +75,13 @@ def is_available(capability: Capability) -> bool:
             )
         case Capability.PACKET_DELAYS:
             return is_available(Capability.NETWORK_FAULTS) and not namespaces.why_no_netem()
+        case Capability.ENCRYPTED_DISKS:
+            with tempfile.TemporaryDirectory() as directory:
+                script = (
+                    'cd "$0" && truncate -s 8M image && mkfs.ext4 -q image && mount -o loop image . '
+                    "&& test -e /sys/fs/ext4/features/encryption"
+                )
+                return _succeeds("unshare", "--mount", "sh", "-c", script, directory)
         case Capability.MOUNTS:
             with tempfile.TemporaryDirectory() as directory:
                 return (

@@ -7,14 +7,19 @@ commands, so that `txndb --help` answers at once and a node loads only the modul
 from __future__ import annotations
 
 import gc
+import signal
 import sys
+from contextlib import nullcontext
 from pathlib import Path
-from typing import Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
 from click.core import ParameterSource
 
 from txndb.server.lazygroup import Commands, LazyGroup
+
+if TYPE_CHECKING:
+    from txndb.server.config import ServerConfig
 
 GC_THRESHOLDS: Final = (50_000, 4, 250)
 """A collection of the middle generation visits at most 250,000 objects, which takes about 0.1 s."""
@@ -51,6 +56,15 @@ def _check_connection_wait(_context: click.Context, _option: click.Parameter, se
     if not 0 <= seconds <= CONNECTION_WAIT_S_MAX:  # Click's own range would accept "nan".
         raise click.BadParameter(f"{seconds:g} is not between 0 and {CONNECTION_WAIT_S_MAX}.")
     return seconds
+
+
+key_file_option: Final = click.option(
+    "--encryption-key-file",
+    "key_file",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="The file with the key of an encrypted data directory.",
+)
 
 
 @click.command()
@@ -98,6 +112,7 @@ def _check_connection_wait(_context: click.Context, _option: click.Parameter, se
     metavar="FILE",
     help="Authentication rules, in the format of pg_hba.conf.",
 )
+@key_file_option
 @click.option("--insecure", is_flag=True, help="Allow listeners that other machines can reach, without TLS.")
 @click.option(
     "--clock",
@@ -191,15 +206,18 @@ def start(
     cache: str | None,
     processes: str,
     publishers: str | None,
+    key_file: Path | None,
     **as_given: Any,
 ) -> None:
     """Run a node. The first one, started without --join, creates a new cluster."""
     require_node_platform()
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # Until the node is ready, there is nothing to reload.
     gc.set_threshold(*GC_THRESHOLDS)  # before the imports, which make many objects and little garbage
     from txndb.errors import TxndbError
     from txndb.server import config as configs
-    from txndb.server.disk.machinedir import MachineDir
-    from txndb.server.main import EXIT_CANNOT_START, EXIT_OK, explain, run_node
+    from txndb.server.disk.encryption import EncryptedDirectory
+    from txndb.server.environment import stderr_event
+    from txndb.server.main import EXIT_CANNOT_START, EXIT_OK, explain
 
     if data_dir is None and store != "memory":
         raise click.UsageError("--data DIR is required (or --store memory, which keeps nothing).")
@@ -209,11 +227,15 @@ def start(
         raise click.UsageError(
             "--processes requires --store rocksdb or sqlite, so that a restarted process keeps its data."
         )
+    if key_file is not None and store == "memory":
+        raise click.UsageError("--encryption-key-file requires --store rocksdb or sqlite.")
+    encryption = EncryptedDirectory(data_dir, key_file) if data_dir and key_file else None
     is_store_given = click.get_current_context().get_parameter_source("store") is not ParameterSource.DEFAULT
     try:
         count = configs.parse_processes(processes)
         config = configs.ServerConfig(
-            data_dir=data_dir,
+            data_dir=encryption.inner_path if encryption else data_dir,
+            encryption=encryption,
             advertise=configs.parse_advertise(advertise) if advertise is not None else None,
             advertise_sql=configs.parse_advertise_sql(advertise_sql) if advertise_sql is not None else None,
             join=configs.parse_join(join),
@@ -228,16 +250,24 @@ def start(
             publishers=configs.parse_publishers(publishers) if publishers is not None else None,
             **as_given,
         )
+        with encryption.unlocked(stderr_event) if encryption else nullcontext():
+            code, message = _run(config, count)
     except TxndbError as e:
         fail(explain(e), EXIT_CANNOT_START)
-    if data_dir is not None and store != "memory" and (count != 1 or MachineDir(data_dir).exists()):
-        from txndb.server.supervisor import run_machine
-
-        code, message = run_machine(config, count, lambda ready: click.echo(ready.line()))
-    else:
-        code, message = run_node(config, lambda ready: click.echo(ready.line()))
     if code != EXIT_OK:
         fail(message, code)
+
+
+def _run(config: ServerConfig, processes: int | None) -> tuple[int, str]:
+    from txndb.server.disk.machinedir import MachineDir
+    from txndb.server.main import run_node
+
+    path = config.data_dir
+    if path is not None and config.store != "memory" and (processes != 1 or MachineDir(path).exists()):
+        from txndb.server.supervisor import run_machine
+
+        return run_machine(config, processes, lambda ready: click.echo(ready.line()))
+    return run_node(config, lambda ready: click.echo(ready.line()))
 
 
 @click.group(cls=LazyGroup, commands_by_name=COMMANDS)

@@ -22,6 +22,7 @@ from txndb.cluster.members.addresses import parse_address
 from txndb.errors import ProtocolError, SqlError, StoreError
 from txndb.errors.sqlstate import SqlState
 from txndb.resources.limits import CEILINGS, DRAIN_S, NodeLimits
+from txndb.server.disk.encryption import EncryptedDirectory
 from txndb.sql.session.configuration.settings import Settings
 
 DEFAULT_HOST: Final = "127.0.0.1"
@@ -87,6 +88,8 @@ class ServerConfig:
     """The host, or the host and port, at which clients reach this node, if that is not `sql`."""
     connection_wait_s: float = 0.0
     """How long a stopping node waits for clients to close their connections, before it drains them (rule Y9)."""
+    encryption: EncryptedDirectory | None = None
+    """If this is set, `data_dir` lies inside it."""
 
     def listeners(self, remembered: dict[str, str]) -> dict[str, Listener]:
         """Return the addresses to listen on for "sql", "rpc" and "http".

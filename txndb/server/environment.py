@@ -16,6 +16,7 @@ import tempfile
 import time
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -57,8 +58,9 @@ def stderr_event(message: str) -> None:
     stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(now_ns // 1_000_000_000))
     line = f"{stamp}.{now_ns // 1_000_000 % 1000:03d}Z {log_prefix}{one_line(message)}"
     LAST_LINES.append(line)
-    sys.stderr.write(line + "\n")
-    sys.stderr.flush()
+    with suppress(OSError):  # The node goes on after its terminal has hung up.
+        sys.stderr.write(line + "\n")
+        sys.stderr.flush()
 
 
 def end_process(error: BaseException) -> None:
@@ -184,9 +186,11 @@ class RealEnvironment:
 
     def open_duckdb(self, memory_bytes: int, spill_bytes: int) -> DuckDatabase:
         LIBRARIES.check_usable()
-        from txndb.storage.duck import DEFAULT_CONNECTION, DuckDatabase
+        from txndb.storage.duck import DEFAULT_CONNECTION, DuckDatabase, stop_default_threads
 
         LIBRARIES.default_connection = DEFAULT_CONNECTION
+        if self._starts_processes:
+            stop_default_threads()
         directory = Path(tempfile.gettempdir(), f"txndb-{secrets.token_hex(8)}")
         if self._data is not None:
             directory = self._data.columnar_path

@@ -10,6 +10,7 @@ Start-up runs in this order, and `stop` undoes the steps in reverse:
 On SIGTERM or SIGINT, health checks start to fail, SQL refuses new clients and lets transactions end, the node transfers
 its leases, peers and workers close, and the lock is released. A second signal ends the process at once. With
 --connection-wait-seconds, the node first transfers its leases and waits for its clients to disconnect (rule Y9).
+SIGHUP reloads the configuration files (`txndb.server.reload`).
 
 The exit code is 0 after a graceful stop, 1 if the node could not start (one line says why), 3 after a fatal error (a
 failed sync, corruption), and 130 after a second signal. For low latency, the objects created at start-up are frozen,
@@ -63,6 +64,7 @@ if TYPE_CHECKING:
     from txndb.server.access.setup import Access
     from txndb.server.http import HttpServer
     from txndb.server.pg.listener import PgServer
+    from txndb.server.reload import Reloader
 
 EXIT_OK: Final = 0
 EXIT_CANNOT_START: Final = 1
@@ -161,6 +163,8 @@ class NodeProcess:
         self._pg: PgServer | None = None
         self._http: HttpServer | None = None
         self._advice: asyncio.Task[None] | None = None
+        self._reloader: Reloader | None = None
+        self._reloads: set[asyncio.Task[list[str]]] = set()
 
     async def start(self) -> ReadyInfo:
         """Start the node and its listeners. If a step fails, undo the earlier steps and re-raise the error."""
@@ -189,6 +193,7 @@ class NodeProcess:
 
     async def _start(self) -> ReadyInfo:
         from txndb.server.access.setup import Access
+        from txndb.server.reload import Reloader
 
         config = self.config
         if config.init and not config.join:
@@ -220,6 +225,7 @@ class NodeProcess:
         )
         environment.has_peers = lambda: bool(transport.peers)
         self._node = node = await self._open_node(environment)
+        self._reloader = Reloader(node, access, config.encryption, stderr_event)
         if self._parent is not None:
             self._parent.on_listening(self._advertised(rpc))
         await node.start(await self._to_join(node, transport, rpc), self._advertised(rpc))
@@ -244,6 +250,13 @@ class NodeProcess:
             node_count = sum(member.host_id == node.options.host_id for member in node.all_members())
             if warning := shared_memory_warning(node_count):
                 stderr_event(warning)
+
+    def reload(self) -> None:
+        """Begin to reload the configuration files, which logs the result."""
+        if self._reloader is not None:
+            task = asyncio.create_task(self._reloader.reload())
+            self._reloads.add(task)
+            task.add_done_callback(self._reloads.discard)
 
     async def retired(self) -> None:
         """Wait until the node is decommissioned, plus a grace period in which clients that poll this node can see the
@@ -506,6 +519,7 @@ async def serve(
     if config.stop_with_stdin:
         stop_at_end_of_input(loop, asked_to_stop)
     process = NodeProcess(config, parent)
+    loop.add_signal_handler(signal.SIGHUP, process.reload)
     starting = loop.create_task(process.start())
     stopping = loop.create_task(asked_to_stop.wait())
     await asyncio.wait({starting, stopping}, return_when=asyncio.FIRST_COMPLETED)

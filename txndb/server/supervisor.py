@@ -127,6 +127,12 @@ class Worker:
         if self.is_drained and self._channel is not None:
             self._channel.close()
 
+    def reload(self) -> None:
+        """Pass on SIGHUP. A process that is still starting reads its files anyway."""
+        if self._process is not None and (self.ready or self.is_waiting):
+            with suppress(ProcessLookupError):
+                self._process.send_signal(signal.SIGHUP)
+
     def kill(self) -> None:
         if self._process is not None:
             with suppress(ProcessLookupError):
@@ -154,6 +160,7 @@ class Supervisor:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._on_signal)
+        loop.add_signal_handler(signal.SIGHUP, self._reload)
         if self._config.stop_with_stdin:
             stop_at_end_of_input(loop, self._stop)
         stopping = loop.create_task(self._stop.wait())
@@ -185,6 +192,10 @@ class Supervisor:
         if not self._stop.is_set() or all(worker.is_drained for worker in started):
             for worker in started:
                 worker.release()
+
+    def _reload(self) -> None:
+        for worker in self._workers:
+            worker.reload()
 
     def _on_signal(self) -> None:
         if self._stop.is_set():

@@ -13,7 +13,7 @@ import os
 import pickle
 import socket
 import sys
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -105,7 +105,9 @@ def main() -> int:
     gc.set_threshold(*gc_thresholds)
     environment.log_prefix = f"process {number}: "
     link = SupervisorLink(socket.socket(fileno=int(sys.argv[1])), serves_http=serves_http)
-    code, message = run_node(config, lambda ready: tell(Status(ready=ready)), link)
+    # This process outlives a supervisor that is killed, and needs the key for that long.
+    with config.encryption.in_use() if config.encryption else nullcontext():
+        code, message = run_node(config, lambda ready: tell(Status(ready=ready)), link)
     if message:
         tell(Status(failure=message, is_decommissioned=" is decommissioned." in message))
     return code

@@ -14,7 +14,7 @@ import click
 from txndb.encoding.keys import KEY_MAX, TABLES, decode_group_prefix, decode_table_prefix, encode_int
 from txndb.errors import StoreError, TxndbError
 from txndb.primitives.ids import NodeId, physical_us
-from txndb.server.cli import fail, require_node_platform
+from txndb.server.cli import fail, key_file_option, require_node_platform
 
 if TYPE_CHECKING:
     from txndb.cluster.quorum_recovery import QuorumRecovery
@@ -44,7 +44,7 @@ def _numbers(_context: click.Context, _parameter: click.Parameter, texts: Sequen
 @click.option(
     "--data",
     required=True,
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    type=click.Path(file_okay=False, path_type=Path),
     help="The data directory of a surviving node, which must be stopped.",
 )
 @click.option(
@@ -64,11 +64,15 @@ def _numbers(_context: click.Context, _parameter: click.Parameter, texts: Sequen
     help="Recover only these ranges, even if another surviving node has replicas of them.",
 )
 @click.option("--yes", is_flag=True, help="Apply the changes. Without this option, they are only listed.")
-def recover(data: Path, lost: list[int], chosen: list[int], yes: bool) -> None:
+@key_file_option
+def recover(data: Path, lost: list[int], chosen: list[int], yes: bool, key_file: Path | None) -> None:
     """Recover ranges that have lost their quorum permanently. Commits may be missing afterwards."""
     require_node_platform()
+    from txndb.server.disk.encryption import opened_for_repair
+
     try:
-        asyncio.run(_run(data, [NodeId(one) for one in lost], chosen, yes))
+        with opened_for_repair(data, key_file, click.echo) as path:
+            asyncio.run(_run(path, [NodeId(one) for one in lost], chosen, yes))
     except TxndbError as error:
         fail(f"{error.message}. {error.hint}".strip(), 1)
 

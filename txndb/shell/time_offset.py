@@ -13,7 +13,7 @@ import click
 from txndb.errors import StoreError, TxndbError
 from txndb.primitives.ids import TIMESTAMP_MAX, physical_us
 from txndb.resources.limits import CATALOG_LEASE_BOUNDS, CATALOG_LEASE_US
-from txndb.server.cli import fail, require_node_platform
+from txndb.server.cli import fail, key_file_option, require_node_platform
 
 if TYPE_CHECKING:
     from txndb.cluster.identity import Identity
@@ -45,7 +45,8 @@ class _StoppedNode(NamedTuple):
     metavar="SECONDS",
     help="Store this offset. Without this option, nothing is changed.",
 )
-def time_offset(paths: Sequence[Path], offset_s: int | None) -> None:
+@key_file_option
+def time_offset(paths: Sequence[Path], offset_s: int | None, key_file: Path | None) -> None:
     """Let a cluster serve again whose timestamps lie in the future, because its clocks were ahead.
 
     Correct the clocks and stop all nodes. Run this command for every node, to see the offset that it needs. Then run it
@@ -53,17 +54,19 @@ def time_offset(paths: Sequence[Path], offset_s: int | None) -> None:
     """
     require_node_platform()
     try:
-        asyncio.run(_run(paths, offset_s))
+        asyncio.run(_run(paths, offset_s, key_file))
     except TxndbError as error:
         fail(f"{error.message}. {error.hint}".strip(), 1)
 
 
-async def _run(paths: Sequence[Path], offset_s: int | None) -> None:
+async def _run(paths: Sequence[Path], offset_s: int | None, key_file: Path | None) -> None:
+    from txndb.server.disk.encryption import opened_for_repair
     from txndb.server.disk.machinedir import MachineDir
 
     async with AsyncExitStack() as stack:
         nodes = []
-        for path in dict.fromkeys(path.resolve() for path in paths):
+        for given in dict.fromkeys(path.resolve() for path in paths):
+            path = stack.enter_context(opened_for_repair(given, key_file, click.echo))
             if not (path / "engine").exists():
                 raise StoreError(f"{path} is not a node's data directory")
             machine = MachineDir(path)

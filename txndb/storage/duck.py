@@ -1,8 +1,8 @@
 """An embedded DuckDB, which holds a node's columnar copies of tables for analytical queries.
 
-Nothing here is durable: the database has no write-ahead log, and its directory is emptied when it is opened. DuckDB
-starts no threads, so a statement runs on the thread that calls it. For safety, it loads no extension and cannot access
-files outside its directory (rule V6), and its optimizer runs only an allow-list of tested passes (rule V7).
+Nothing here is durable: the database has no write-ahead log, and its directory is emptied when it is opened. The
+database has no threads, so a statement runs on the thread that calls it. For safety, it loads no extension and cannot
+access files outside its directory (rule V6), and its optimizer runs only an allow-list of tested passes (rule V7).
 
 Importing this module takes about half a second.
 """
@@ -57,10 +57,18 @@ OPTIMIZER_PASSES: Final = frozenset(
 """
 DEFAULT_CONNECTION: Final = duckdb.default_connection()
 """The connection that DuckDB opens when it is imported. It is not used here, but it has threads."""
+_NO_THREADS: Final = {"threads": 1} | ({} if duckdb.__version__.startswith("1.") else {"async_threads": 0})
+"""DuckDB counts the calling thread. Since version 2 it has a second pool, for I/O."""
 Statement = tuple[str, Mapping[str, Any]]
 
 # On Python 3.14, DuckDB aborts the process at its exit if `gc.freeze` has kept the module from being finalized.
 atexit.register(gc.unfreeze)
+
+
+def stop_default_threads() -> None:
+    """End the threads of the default connection. An embedded node must not, because its program may use them."""
+    for name, value in _NO_THREADS.items():
+        DEFAULT_CONNECTION.execute(f"SET {name} = {value}")
 
 
 class DuckDatabase:
@@ -73,7 +81,7 @@ class DuckDatabase:
     ) -> None:
         self._directory = directory
         config: dict[str, Any] = {
-            "threads": 1,
+            **_NO_THREADS,
             "memory_limit": f"{memory_bytes}B",
             "temp_directory": "" if directory is None else str(directory / "spill"),
             "max_temp_directory_size": f"{spill_bytes}B",

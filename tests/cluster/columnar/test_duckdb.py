@@ -110,3 +110,19 @@ def test_deeply_nested_group_by_is_not_sent_to_duckdb_in_full(connection, probe)
 def test_process_with_frozen_objects_exits_cleanly():
     program = "import gc, txndb.storage.duck; gc.freeze()"
     assert subprocess.run([sys.executable, "-c", program]).returncode == 0
+
+
+def test_duckdb_keeps_no_threads_in_a_node_process():
+    program = """
+import os, numpy, pyarrow
+count_threads = lambda: len(os.listdir("/proc/self/task"))
+before = count_threads()
+from txndb.storage import duck
+duck.stop_default_threads()
+assert count_threads() == before
+first = duck.DuckDatabase(None, 50_000_000, 0, in_memory=True)  # Arrow may start threads of its own here.
+before = count_threads()
+second = duck.DuckDatabase(None, 50_000_000, 0, in_memory=True)
+assert count_threads() <= before + 1
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)

@@ -36,14 +36,24 @@ class ReloadingFile(Generic[T]):
     def now(self) -> T:
         stamps = [stamp(path) for path in self._paths]
         if stamps != self._stamps or (self._last_error and time.monotonic() > self._retry_s):
-            self._stamps = stamps
-            try:
-                self._value = self._make()
-            except FileError as error:
-                if error.message != self._last_error:
-                    self._event(f"{error.message}; keeping the previous {self._what}")
-                self._last_error, self._retry_s = error.message, time.monotonic() + RETRY_S
-            else:
-                self._last_error = ""
-                self._event(f"reloaded the {self._what}")
+            self._load(stamps)
         return self._value
+
+    def reload(self) -> str:
+        """Read the files even if they seem unchanged. Return what is wrong with them, or ""."""
+        self._last_error = ""
+        self._load([stamp(path) for path in self._paths])
+        return self._last_error and f"{self._last_error}; keeping the previous {self._what}"
+
+    def _load(self, stamps: list[tuple[int, ...]]) -> None:
+        self._stamps = stamps
+        try:
+            self._value = self._make()
+        except FileError as error:
+            if error.message != self._last_error:
+                self._event(f"{error.message}; keeping the previous {self._what}")
+            self._last_error = error.message
+            self._retry_s = time.monotonic() + RETRY_S
+        else:
+            self._last_error = ""
+            self._event(f"reloaded the {self._what}")

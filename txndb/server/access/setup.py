@@ -29,14 +29,23 @@ class Access:
         self._event = event
         self._guarded = bool(config.certs or config.hba)
         self.certificates: Callable[[], Certificates] | None = None
+        self._reloads: list[Callable[[], str]] = []
         if config.certs is not None:
             from txndb.server.access.certificates import watch_certificates
 
-            self.certificates = watch_certificates(config.certs, event).now
+            certificates = watch_certificates(config.certs, event)
+            self.certificates = certificates.now
+            self._reloads.append(certificates.reload)
         if hba := config.hba:
-            self._rules = ReloadingFile("rules", [hba], lambda: read_rules(hba), event).now
+            rules = ReloadingFile("rules", [hba], lambda: read_rules(hba), event)
+            self._rules = rules.now
+            self._reloads.append(rules.reload)
         else:
             self._rules = default_rules(secured=bool(config.certs), trust_remote=config.insecure).copy
+
+    def reload(self) -> list[str]:
+        """Read the files again, and return the problems with them."""
+        return [problem for reload in self._reloads if (problem := reload())]
 
     def authenticator(self, node: Node) -> Authenticator:
         return Authenticator(

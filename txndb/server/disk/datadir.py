@@ -8,7 +8,8 @@
     processes/  the data of this machine's other node processes (`txndb.server.disk.machinedir`)
 
 The kernel releases the lock however the process ends, so there is never a stale lock to remove. Only the directory's
-owner may read its files, because rows and password verifiers are not encrypted.
+owner may read its files, which hold rows and password verifiers. It may lie inside an encrypted directory
+(`txndb.server.disk.encryption`).
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ import msgspec
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import ProtocolError, StoreError
 from txndb.host.platform import sync_directory, sync_file
+from txndb.server.disk.encryption import must_not_be_encrypted
 from txndb.server.disk.engines import RECORD, DiskEngine, choose_engine
 
 _ADDRESSES: Final = "addresses"
@@ -67,6 +69,7 @@ class DataDir:
         was marked as corrupt, or if it cannot be written. If its engine is missing, no file is touched.
         """
         try:
+            must_not_be_encrypted(path)
             choose_engine(path, store)
             must_not_be_foreign(path)
             _must_not_be_quarantined(path)

@@ -502,8 +502,12 @@ def _of_session() -> Rows:
     yield f("current_setting", (TEXT, BOOL), TEXT, _setting, optional=1, reads_catalog=False)
     yield f("set_config", (TEXT, TEXT, BOOL), TEXT, _set_config, strict=False, volatility="v")
     yield f("current_query", (), TEXT, lambda context: context.info.query(), reads_catalog=False)
-    for name in ("pg_postmaster_start_time", "pg_conf_load_time"):
-        yield f(name, (), TIMESTAMPTZ, lambda context: context.info.node_started_us - _EPOCH_2000_US)
+    yield f(
+        "pg_postmaster_start_time",
+        (),
+        TIMESTAMPTZ,
+        lambda context: context.info.node_started_us - _EPOCH_2000_US,
+    )
     yield f("pg_current_logfile", (TEXT,), TEXT, _constant(None), optional=1)
     yield f("pg_jit_available", (), BOOL, _constant(False))
     yield f("pg_safe_snapshot_blocking_pids", (INT4,), array_of(INT4), _constant([]))

@@ -38,6 +38,7 @@ from txndb.sql.session.advisory.functions import advisory_functions, sleep_funct
 from txndb.sql.session.advisory.table import AdvisoryLockTable, SessionHost
 from txndb.sql.session.notifications import NO_DATABASE, Notification, Notifications, notification_functions
 from txndb.sql.session.shared.cluster import ClusterControl, Purged, RangePlace, RangeShape
+from txndb.sql.session.shared.configuration_files import ConfigurationFiles
 from txndb.sql.session.shared.disk_reserve import DiskReserve
 from txndb.sql.session.shared.registry import Sessions, session_functions
 from txndb.sql.session.shared.statement_stats import Statements
@@ -179,6 +180,7 @@ class SqlServices:
         self.leases = leases
         self.wall_us = wall_us
         self.started_us = wall_us()
+        self.configuration_files = ConfigurationFiles(self.started_us)
         self.random = random
         self.random_bytes = random_bytes
         self.virtual = virtual
@@ -188,6 +190,7 @@ class SqlServices:
             *advisory_functions(),
             *sleep_functions(),
             *session_functions(),
+            *self.configuration_files.functions(),
         ):
             self.virtual.register_function(function)
         self.sessions = Sessions()
