@@ -1,6 +1,7 @@
 # Build from the repository's top: docker build -f cluster/compose/Dockerfile -t txndb .
-FROM python:3.11-slim
-RUN apt-get update && apt-get install -y --no-install-recommends '^libicu[0-9]+$' && rm -r /var/lib/apt/lists
+# Debian's release fixes the version of ICU, on which the order of indexes depends. See docs/guides/collations.md.
+FROM python:3.11-slim-trixie
+RUN apt-get update && apt-get install -y --no-install-recommends libicu76 && rm -r /var/lib/apt/lists
 RUN useradd --create-home --uid 1000 txndb && install -d -o txndb -m 700 /data /ca /backups && install -d -o txndb /certs
 WORKDIR /src
 COPY pyproject.toml constraints.txt README.md LICENSE ./

@@ -1,25 +1,33 @@
-# Three nodes. Build the image from cluster/compose/Dockerfile, push it to your registry, and name it in `image` below.
-# The hosts need chronyd, with `bindcmdaddress 0.0.0.0` and `cmdallow` for the pods' network. If a pod cannot reach it,
-# commits wait for the kernel's larger estimate of the clock's error. Give chronyd three time servers, and have it poll
-# them often (`minpoll 2 maxpoll 3`): with its default interval, commits wait up to 0.1 s. See docs/guides/clocks.md. Then:
-#   txndb cert ca && txndb cert node txndb-sql txndb-sql.default.svc txndb-0.txndb txndb-1.txndb txndb-2.txndb --out node-certs
-#   kubectl create secret generic txndb-certs --from-file node-certs
-#   kubectl apply -f cluster/kubernetes/txndb.yaml
-#   kubectl exec -it txndb-0 -- txndb sql -e '\password'
-#   kubectl exec txndb-0 -- txndb backup create /backups
-# Pod 0 founds the cluster when pods 0 to 2 are all empty. A pod that loses its volume joins the others as a new member.
-# It is not ready until the lost replicas are rebuilt. To shorten that, remove the old member with
-# `txndb node decommission`.
-# A restarted pod gets ready when the others can resolve its new address, which takes 30 seconds with a DNS cache.
-# With more replicas, name them all in --join.
-# Loopback is trusted, and with it port-forward and sidecar proxies: with a service mesh, give --hba.
-# A cluster that runs without certificates cannot roll over to this: scale it to 0 first.
+# This file is generated from the Helm chart by cluster/kubernetes/generate. See docs/guides/kubernetes.md.
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: { name: txndb }
+spec:
+  maxUnavailable: 1 # This keeps a quorum during rollouts, and while hosts are drained.
+  selector: { matchLabels: { app: txndb } }
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: txndb
+automountServiceAccountToken: false
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: txndb-backups
+  annotations: { helm.sh/resource-policy: keep }
+spec: # Any node may run a backup, so all mount it.
+  accessModes: [ReadWriteMany]
+  resources: { requests: { storage: 60Gi } }
+---
 apiVersion: v1
 kind: Service
 metadata: { name: txndb, labels: { app: txndb } }
 spec:
-  clusterIP: None # a name for each pod: txndb-0.txndb
-  publishNotReadyAddresses: true # nodes must find each other before they serve
+  clusterIP: None # This gives each pod a name, such as txndb-0.txndb.
+  publishNotReadyAddresses: true # Nodes must find each other before they serve.
   selector: { app: txndb }
   ports:
     - { name: sql, port: 7432 }
@@ -29,23 +37,9 @@ spec:
 apiVersion: v1
 kind: Service
 metadata: { name: txndb-sql, labels: { app: txndb } }
-spec: # for clients: only nodes that serve
+spec: # Clients use this service, which leads only to nodes that serve.
   selector: { app: txndb }
   ports: [{ name: sql, port: 5432, targetPort: sql }]
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata: { name: txndb }
-spec:
-  maxUnavailable: 1 # a quorum stays
-  selector: { matchLabels: { app: txndb } }
----
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata: { name: txndb-backups }
-spec: # Any node may run a backup, so all mount it. Without such a storage class, remove the volume and back up to S3.
-  accessModes: [ReadWriteMany]
-  resources: { requests: { storage: 60Gi } }
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -53,50 +47,92 @@ metadata: { name: txndb }
 spec:
   serviceName: txndb
   replicas: 3
-  podManagementPolicy: Parallel # after a full stop no pod gets ready alone
+  podManagementPolicy: Parallel # After a full stop, no pod gets ready alone.
+  # Kubernetes' own rollout ignores disruption budgets, and may stop a pod while another is down. Use `txndbctl roll`.
+  updateStrategy: { type: OnDelete, rollingUpdate: null }
   selector: { matchLabels: { app: txndb } }
   template:
-    metadata: { labels: { app: txndb } }
+    metadata:
+      labels: {"app":"txndb"}
     spec:
-      terminationGracePeriodSeconds: 30
-      securityContext: { runAsUser: 1000, runAsNonRoot: true, fsGroup: 1000 }
+      serviceAccountName: txndb
+      terminationGracePeriodSeconds: 35
+      securityContext:
+        runAsUser: 1000
+        runAsNonRoot: true
+        fsGroup: 1000
+        seccompProfile: { type: RuntimeDefault }
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
-              podAffinityTerm: { topologyKey: kubernetes.io/hostname, labelSelector: { matchLabels: { app: txndb } } }
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector: { matchLabels: { app: txndb } }
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: { matchLabels: { app: txndb } }
       containers:
         - name: txndb
-          image: txndb
+          image: "txndb"
           imagePullPolicy: IfNotPresent
           env:
             - { name: HOST_IP, valueFrom: { fieldRef: { fieldPath: status.hostIP } } }
+            - name: HOLD_VERSION # `txndbctl roll` sets this, so that the rollout can be undone.
+              valueFrom: { configMapKeyRef: { name: txndb-hold, key: version, optional: true } }
           command: [sh, -c]
           args:
             - |
               join="--join txndb-0.txndb:7433,txndb-1.txndb:7433,txndb-2.txndb:7433"
               [ "$HOSTNAME" != txndb-0 ] || join="$join --init"
               exec txndb start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 \
-                --advertise "$HOSTNAME.txndb:7433" --certs /certs --clock "auto,chronyd=$HOST_IP:323" $join
+                --advertise "$HOSTNAME.txndb:7433" --certs /certs --clock "auto,chronyd=$HOST_IP:323" $join \
+                ${HOLD_VERSION:+--hold-version "$HOLD_VERSION"} "$@"
+            - txndb
           ports:
             - { name: sql, containerPort: 7432 }
             - { name: rpc, containerPort: 7433 }
             - { name: http, containerPort: 7480 }
+          lifecycle: { preStop: { exec: { command: [sleep, "5"] } } }
           readinessProbe: { httpGet: { path: /readyz, port: http }, periodSeconds: 2 }
-          startupProbe: { tcpSocket: { port: rpc }, periodSeconds: 2, failureThreshold: 60 }
-          livenessProbe: { tcpSocket: { port: rpc }, periodSeconds: 10, failureThreshold: 6 }
-          resources:
-            requests: { cpu: "1", memory: 4Gi }
-            limits: { memory: 4Gi } # see Memory in cluster/README.md
+          # Any answer will do for these two probes. A restart cures a frozen node, but not one that says 503.
+          startupProbe:
+            exec:
+              command:
+                - bash
+                - -c
+                - exec 3<>/dev/tcp/127.0.0.1/7480 && printf 'GET /healthz HTTP/1.0\r\n\r\n' >&3 && read -r <&3
+            timeoutSeconds: 5
+            periodSeconds: 5
+            failureThreshold: 60
+          livenessProbe:
+            exec:
+              command:
+                - bash
+                - -c
+                - exec 3<>/dev/tcp/127.0.0.1/7480 && printf 'GET /healthz HTTP/1.0\r\n\r\n' >&3 && read -r <&3
+            timeoutSeconds: 5
+            periodSeconds: 10
+            failureThreshold: 6
+            terminationGracePeriodSeconds: 10
+          resources: {"limits":{"memory":"4Gi"},"requests":{"cpu":"1","memory":"4Gi"}}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /data }
-            - { name: backups, mountPath: /backups }
+            - { name: tmp, mountPath: /tmp }
             - { name: certs, mountPath: /certs, readOnly: true }
+            - { name: backups, mountPath: /backups }
       volumes:
+        - { name: tmp, emptyDir: {} }
+        - name: certs # Running nodes take up a renewed secret.
+          secret: { secretName: txndb-certs, defaultMode: 0440 }
         - name: backups
           persistentVolumeClaim: { claimName: txndb-backups }
-        - name: certs # running nodes take up a renewed secret
-          secret: { secretName: txndb-certs, defaultMode: 0440 }
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:

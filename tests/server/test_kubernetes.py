@@ -1,0 +1,80 @@
+"""The Helm chart renders what its values ask for, and the plain manifest is generated from it."""
+
+import shutil
+import subprocess
+
+import pytest
+import yaml
+
+from tests.support.skips import ROOT
+from txndb.releases.versions import RELEASE
+from txndb.server.cli import start
+
+DIRECTORY = ROOT / "cluster/kubernetes"
+EVERYTHING = (
+    "replicas=5,encryptionSecret=key,draining.connectionWaitSeconds=45,backupVolume.enabled=false,"
+    "extraArgs={--set,search_path=a b},podLabels.app=other,storage.className=fast"
+)
+needs_helm = pytest.mark.skipif(not shutil.which("helm"), reason="helm is not installed")
+with_helm = pytest.mark.breadth(reason="It needs Helm.")
+
+
+def render(values):
+    command = ["helm", "template", "db", DIRECTORY / "chart", "--kube-version=1.30.0", f"--set={values}"]
+    return subprocess.run(command, capture_output=True, text=True)
+
+
+def stateful_set_in(manifest):
+    return next(part for part in yaml.safe_load_all(manifest) if part["kind"] == "StatefulSet")["spec"]
+
+
+def options_of(stateful_set, directory, **environment):
+    """Run the container's script with a program in place of txndb, and parse its arguments as `txndb start` does."""
+    (directory / "txndb").write_text('#!/bin/sh\nprintf "%s\\n" "$@"\n')
+    (directory / "txndb").chmod(0o700)
+    (container,) = stateful_set["template"]["spec"]["containers"]
+    environment |= {"PATH": f"{directory}:/bin:/usr/bin", "HOST_IP": "10.0.0.1"}
+    printed = subprocess.check_output([*container["command"], *container["args"]], env=environment, text=True)
+    command, *arguments = printed.splitlines()
+    assert command == "start"
+    return start.make_context(command, arguments).params
+
+
+def test_manifest_starts_nodes_and_leaves_rollouts_to_the_script(tmp_path):
+    stateful_set = stateful_set_in((DIRECTORY / "txndb.yaml").read_text())
+    assert stateful_set["updateStrategy"]["type"] == "OnDelete"
+    first = options_of(stateful_set, tmp_path, HOSTNAME="txndb-0")
+    other = options_of(stateful_set, tmp_path, HOSTNAME="txndb-1", HOLD_VERSION="21")
+    assert (first["init"], first["hold_version"], other["init"], other["hold_version"]) == (
+        True,
+        None,
+        False,
+        21,
+    )
+    assert RELEASE.startswith(yaml.safe_load((DIRECTORY / "chart/Chart.yaml").read_text())["version"])
+
+
+@needs_helm
+@with_helm
+def test_manifest_is_generated_from_the_chart():
+    assert (
+        subprocess.check_output([DIRECTORY / "generate"], text=True) == (DIRECTORY / "txndb.yaml").read_text()
+    )
+
+
+@needs_helm
+@with_helm
+def test_values_reach_the_node(tmp_path):
+    stateful_set = stateful_set_in(render(EVERYTHING).stdout)
+    options = options_of(stateful_set, tmp_path, HOSTNAME="db-4")
+    assert options["join"].count(".db:7433") == 5 and options["settings"] == ("search_path=a b",)
+    assert str(options["key_file"]) == "/encryption/key" and options["connection_wait_seconds"] == 45
+    assert stateful_set["template"]["spec"]["terminationGracePeriodSeconds"] == 80
+    assert stateful_set["template"]["metadata"]["labels"] == {"app": "db"}
+
+
+@needs_helm
+@with_helm
+@pytest.mark.parametrize("values", ["replicas=2", "replica=5", "zones.whenUnsatisfiable=never"])
+def test_wrong_values_are_refused(values):
+    assert "schema" in render(values).stderr
