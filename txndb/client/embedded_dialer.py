@@ -61,6 +61,7 @@ DEFERRED_MODULES: Final = (
     "txndb.sql.commands.restore_history",
     "txndb.sql.commands.schedules",
     "txndb.sql.commands.subscriptions.statements",
+    "txndb.sql.cron_scheduler",
     "txndb.sql.workers.backup_job",
     "txndb.sql.workers.concurrent_index",
     "txndb.sql.workers.restore_job",

@@ -390,12 +390,14 @@ class Node:
     async def shed_leases(self) -> None:
         """Transfer the range leases and take no more, but keep serving sessions (rule Y9)."""
         self.placement.store_pool.stopping = True
+        self.sql.services.jobs.is_stopping = True
         self.placement.on_news()
         await self.background_tasks.hand_over_leases()
 
     async def drain(self) -> None:
         """For a graceful stop, give up the catalog lease, sequences and range leases. Best effort, with timeouts."""
         self.placement.store_pool.stopping = True
+        self.sql.services.jobs.is_stopping = True
         self.placement.on_news()
         await self.finisher.stop_rounds()
         await self.sql.leases.give_up()

@@ -288,3 +288,5 @@ class Since:
     """A database may have the unaccent rules of PostgreSQL 18."""
     PARTITION_LOCKS: Final = 22
     """A foreign key to a partitioned table locks existence keys only in the partition (rule K15)."""
+    CRON: Final = 22
+    """The extension pg_cron, with the members in its descriptor and the job records of its runs (rules J12 to J15)."""

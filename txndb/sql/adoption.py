@@ -3,7 +3,7 @@
 Each node polls the active jobs and the schedules when it starts, when it loses a peer and when a schedule is due. It
 also polls often while any job is running, and otherwise rarely, so that an idle cluster stays quiet. Nodes may race for
 a job: a transaction on the job's record decides which one gets it. Each poll also reads when the last good backup
-began, for the metric of its age.
+began, for the metric of its age, and which databases have pg_cron, each of which gets a `CronScheduler`.
 """
 
 from __future__ import annotations
@@ -18,9 +18,11 @@ from typing import Any, Final
 
 from txndb.encoding.keys import prefix_end
 from txndb.errors import TxndbError, ignoring_expected_errors, log_if_internal
+from txndb.sql import cron_scheduler
 from txndb.sql.bridge import bridged
-from txndb.sql.catalog.store import SCHEDULES
+from txndb.sql.catalog.store import CRON_INSTALLATIONS, SCHEDULES, id_in_key
 from txndb.sql.jobs.claims import Claim, ClaimLostError
+from txndb.sql.jobs.cron import CHANNEL
 from txndb.sql.jobs.records import (
     ACTIVE_JOBS,
     JobRecord,
@@ -30,6 +32,7 @@ from txndb.sql.jobs.records import (
     read_last_backup,
 )
 from txndb.sql.jobs.schedules import Schedule, decode_schedule
+from txndb.sql.session.notifications import NO_DATABASE, Notification
 from txndb.sql.session.session import Session
 from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.startup import open_job_session, open_maintenance_session
@@ -60,7 +63,14 @@ class JobAdopter:
         """The jobs and schedules that this node is running or trying to start, by id."""
         self._unreachable: dict[int, int] = {}
         """For each job whose backup location this node could not read, the time at which to try again."""
+        self._cron_schedulers: dict[int, cron_scheduler.CronScheduler] = {}
+        """The scheduler of each installation of pg_cron, by the extension's id."""
         services.jobs.poll_soon = self._poll_now
+        services.notifications.begin(NO_DATABASE, CHANNEL, self)
+
+    def take(self, notification: Notification) -> None:
+        """Note that pg_cron has been installed."""
+        self._next_poll_us = 0
 
     def on_peer_down(self) -> None:
         self._next_poll_us = 0
@@ -74,21 +84,27 @@ class JobAdopter:
         if self._next_poll_us <= self._monotonic_us() and not self._is_polling and has_jobs(self._services):
             self._is_polling, self._next_poll_us = True, self._monotonic_us() + self._idle_poll_us
             self._services.host.spawn(self._poll(), "job adoption")
+        for scheduler in self._cron_schedulers.values():
+            scheduler.on_time()
 
     def _poll_within(self, delay_us: int) -> None:
         self._next_poll_us = min(self._next_poll_us, self._monotonic_us() + delay_us)
 
     async def _poll(self) -> None:
         active: set[int] = set()
+        installations: dict[int, int] = {}
         try:
-            async for page in self._services.kv.snapshot().scan(ACTIVE_JOBS, prefix_end(SCHEDULES)):
+            async for page in self._services.kv.snapshot().scan(CRON_INSTALLATIONS, prefix_end(SCHEDULES)):
                 for key, row in page:
-                    if key.startswith(ACTIVE_JOBS):
+                    if key.startswith(CRON_INSTALLATIONS):
+                        installations[id_in_key(key)] = id_in_key(row)
+                    elif key.startswith(ACTIVE_JOBS):
                         record = decode_job(row)
                         active.add(record.id)
                         self._consider_job(record)
                     elif (schedule := decode_schedule(row)).last_job_id not in active:
                         self._consider_schedule(schedule)
+            self._update_cron_schedulers(installations)
             self._unreachable = {job_id: at for job_id, at in self._unreachable.items() if job_id in active}
             backup = await read_last_backup(self._services.kv.snapshot())
             self._services.jobs.last_backup_us = -math.inf if backup is None else backup.created_us
@@ -97,6 +113,18 @@ class JobAdopter:
             self._poll_within(self._busy_poll_us)
         finally:
             self._is_polling = False
+
+    def _update_cron_schedulers(self, installations: dict[int, int]) -> None:
+        for extension_id in sorted(self._cron_schedulers.keys() - installations.keys()):
+            self._cron_schedulers.pop(extension_id).close()
+        for extension_id in sorted(installations.keys() - self._cron_schedulers.keys()):
+            self._cron_schedulers[extension_id] = cron_scheduler.CronScheduler(
+                self._services,
+                self._monotonic_us,
+                extension_id=extension_id,
+                database_id=installations[extension_id],
+                watch_jobs=partial(self._poll_within, self._busy_poll_us),
+            )
 
     def _consider_schedule(self, schedule: Schedule) -> None:
         now_us = self._services.wall_us()
@@ -116,6 +144,8 @@ class JobAdopter:
             return
         if record.type is JobType.SUBSCRIPTION:
             self._start(record.id, partial(self._adopt_subscription, record))
+        elif record.type is JobType.CRON:
+            self._start(record.id, partial(self._end_cron_run, record))
         elif len(self._tasks) - self._subscription_count < ADOPTED_MAX:
             self._start(record.id, partial(self._adopt, record))
 
@@ -157,6 +187,10 @@ class JobAdopter:
             self._unreachable[record.id] = self._monotonic_us() + self._idle_poll_us
             return False
         return True
+
+    async def _end_cron_run(self, record: JobRecord) -> None:
+        if (claim := await self._services.jobs.adopt(record.id)) is not None:
+            await cron_scheduler.end_interrupted_run(self._services, claim)
 
     async def _adopt_subscription(self, record: JobRecord) -> None:
         services = self._services

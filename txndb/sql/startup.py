@@ -221,6 +221,7 @@ def _new_session(
     routines: RoutineRuntime = Routines(session)
     session.env.routines = routines
     session.env.current_row_key = session.queries.current_row_key
+    session.env.calling_role_id = context.identity.calling_role_id
     session.env.check_index = lambda index_id: inspect.check_index(context, index_id)
     return session
 

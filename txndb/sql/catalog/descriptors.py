@@ -798,6 +798,10 @@ class ExtensionDesc(_InSchema, frozen=True, tag="extension"):
     """No privilege applies to an extension, so this is empty."""
     listed: bool = False
     """Whether the extension is stored in the old format, as only a name in its database's descriptor (`ddl.compat`)."""
+    member_ids: tuple[int, ...] = ()
+    """The objects that its script has created (`ddl.objects.extension_scripts`)."""
+    initial_acls: tuple[Acl | None, ...] = ()
+    """The privileges that the script has left on each member. pg_dump prints how the present ones differ."""
 
 
 class CollationDesc(_InSchema, frozen=True, tag="collation"):

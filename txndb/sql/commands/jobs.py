@@ -81,6 +81,9 @@ async def show_jobs(
         job = await _find_job(session, node.job_id)
         if not _may_see(may, job):
             raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f"permission denied for job {job.id}")
+        if node.when_complete and job.type is JobType.CRON:
+            hint = "Its outcome will be in cron.job_run_details."
+            raise sql_error(SqlState.WRONG_OBJECT_TYPE, f"job {job.id} is a run of pg_cron", hint=hint)
         jobs = [(node.when_complete and await wait_for_job(services, job.id)) or job]
     rows = [job_row(job, services.wall_us()) for job in jobs]
     return Result(f"SHOW {len(rows)}", SHOW_JOBS_COLUMNS, rows)
@@ -98,6 +101,9 @@ async def control_job(
     if job.type is JobType.SUBSCRIPTION:
         hint = "Use ALTER SUBSCRIPTION or DROP SUBSCRIPTION."
         raise sql_error(SqlState.WRONG_OBJECT_TYPE, f"job {job.id} belongs to a subscription", hint=hint)
+    if job.type is JobType.CRON:
+        hint = "Call pg_cancel_backend with its job_pid from cron.job_run_details."
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f"job {job.id} is a run of pg_cron", hint=hint)
     if job.type is not JobType.SCHEMA_CHANGE:
         may.must_be_superuser("control a backup or a restore")
     if not may.acts_for(job.owner.role_id):

@@ -86,6 +86,7 @@ def edges_to(c: DdlContext, address: Address) -> Iterator[Edge]:
     if isinstance(found, ExtensionDesc):
         edges = (edge for one in c.catalog.users_of(found.database_id, found.name) for edge in edges_of(one))
         yield from (edge for edge in edges if edge.target.object_id == EXTENSIONS[found.name].id)
+        yield from (Edge(Address(member_id), address, automatic=True) for member_id in found.member_ids)
     if address.part not in ("", "column", "index") or isinstance(found, SchemaDesc):
         return
     sources = with_yield_points((found, *c.catalog.dependents(found.id)), 2 * VISIT_STEPS)

@@ -32,7 +32,7 @@ from txndb.sql.ddl.integrity.not_nulls import check_not_nulls
 from txndb.sql.ddl.lookup import must_own_named
 from txndb.sql.ddl.named_constants import follow_renames
 from txndb.sql.ddl.newer_properties import check_newer_properties
-from txndb.sql.ddl.objects import collations, databases, extensions, text_search, types
+from txndb.sql.ddl.objects import collations, databases, extension_scripts, extensions, text_search, types
 from txndb.sql.ddl.part_oids import assign_part_oids
 from txndb.sql.ddl.partitioning.keys import check_partition_key_types
 from txndb.sql.ddl.placement import tablespaces
@@ -47,6 +47,7 @@ from txndb.sql.ddl.relations.exclusions import create_table_with_exclusions
 from txndb.sql.ddl.relations.recursion.clones import follow_parents
 from txndb.sql.ddl.relations.statistics import change_statistics, create_statistics
 from txndb.sql.ddl.role_names import find_role
+from txndb.sql.functions.extensions import CRON
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.acl import (
     AlterRole,
@@ -216,6 +217,7 @@ async def _update_dependents(c: DdlContext, before: Catalog, node: ast.Statement
                     raise sql_error(SqlState.DUPLICATE_TABLE, f'relation "{made.name}" already exists')
                 raise sql_error(SqlState.DUPLICATE_OBJECT, f'type "{made.name}" already exists')
     cascade = any(getattr(part, "cascade", False) for part in (node, *getattr(node, "actions", ())))
+    extension_scripts.check_members_stay(c, before)
     sync_composite_fields(c, before)
     owners.propagate_owners(c, before)
     await follow_parents(c, before, node, cascade=cascade)
@@ -296,6 +298,8 @@ async def run_ddl(context: DdlContext, node: ast.Statement) -> DdlOutcome:
         owner = find_role(context, node.role or "")
         with context.info.backend.identity.acting_as(context.catalog, owner.id):
             await _fill_schema(context, node.name or owner.name, node.elements)
+    if isinstance(node, ast.CreateExtension) and node.name == CRON.name and context.changed:
+        await extension_scripts.create_members(context, run_ddl)
     if context.cascaded:
         _report_cascades(context)
     catalog = context.catalog if context.changed else None

@@ -14,6 +14,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
 from txndb.sql.functions import (
     amcheck,
+    cron,
     cubes,
     earthdistance,
     embeddings,
@@ -159,12 +160,16 @@ class Extension:
     """The CREATE DOMAIN statements of its domains, which are stored like those of users. `{}` stands for the schema."""
     newer_versions: tuple[str, ...] = ()
     """The versions that PostgreSQL 18 has in addition."""
+    is_relocatable: bool = True
+    """Whether it may be in another schema than pg_catalog."""
+    dumped_relations: tuple[str, ...] = ()
+    """The names of the stored members whose contents pg_dump includes."""
 
     def versions_in(self, postgres: PostgresVersion) -> tuple[str, ...]:
         return self.versions + self.newer_versions if postgres.has_catalog_of_18 else self.versions
 
 
-PLPGSQL: Final = Extension("plpgsql", 13563, ("1.0",), "PL/pgSQL procedural language")
+PLPGSQL: Final = Extension("plpgsql", 13563, ("1.0",), "PL/pgSQL procedural language", is_relocatable=False)
 STATEMENTS: Final = Extension(
     "pg_stat_statements",
     13569,
@@ -175,9 +180,21 @@ STATEMENTS: Final = Extension(
     newer_versions=("1.11", "1.12"),
 )
 _added: Final = partial(Extension, since=Since.EXTENSION_TYPES, is_always_listed=False)
+CRON: Final = _added(
+    "pg_cron",
+    13580,
+    ("1.6",),
+    "Job scheduler for PostgreSQL",
+    cron.members,
+    since=Since.CRON,
+    trusted=False,
+    is_relocatable=False,
+    dumped_relations=("job", "jobid_seq", "job_run_details", "runid_seq"),
+)
 _AVAILABLE: Final = (
     PLPGSQL,
     STATEMENTS,
+    CRON,
     Extension("pgcrypto", 13564, ("1.3",), "cryptographic functions", _pgcrypto, newer_versions=("1.4",)),
     Extension(
         "uuid-ossp", 13565, ("1.1",), "generate universally unique identifiers (UUIDs)", uuids.ossp_members

@@ -43,7 +43,7 @@ RETRY_DELAY_MAX_US: Final = 60_000_000
 RUNS_MAX: Final = 100
 """A job fails after this many runs, because it may itself be crashing the nodes that run it.
 
-A subscription is exempt, because it never ends.
+A subscription is exempt, because it never ends. So is a run of pg_cron, which an adopter only records as failed.
 """
 _ADOPTION_WAIT_US: Final = 1_000_000
 
@@ -72,6 +72,8 @@ class JobRegistry:
         self.claims: dict[int, Claim] = {}
         """The claims that are being renewed, by job id."""
         self.failed_count = 0
+        self.is_stopping = False
+        """Whether the node is about to stop."""
         self.last_backup_us = math.nan
         """When the last good backup began. It is minus infinity if there is none, and NaN until that is known."""
         self.poll_soon: Callable[[], None] = lambda: None
@@ -116,7 +118,7 @@ class JobRegistry:
             if record is None or not self.is_adoptable(record):
                 return None
             claim: Claim | None = None
-            if record.run < RUNS_MAX or record.type is JobType.SUBSCRIPTION:
+            if record.run < RUNS_MAX or record.type in (JobType.SUBSCRIPTION, JobType.CRON):
                 claim = self.claim(record)
                 put_job(txn, record)
             else:

@@ -58,6 +58,7 @@ _OLDEST: Final = Timestamp(1)
 
 class JobType(enum.StrEnum):
     BACKUP = "BACKUP"
+    CRON = "CRON"
     RESTORE = "RESTORE"
     SCHEMA_CHANGE = "SCHEMA CHANGE"
     SUBSCRIPTION = "SUBSCRIPTION"
@@ -237,7 +238,8 @@ async def end_job(txn: Txn, record: JobRecord, status: Status, now_us: int, erro
     record.modified_us = record.finished_us = now_us
     if status is Status.SUCCEEDED:
         record.fraction = 1.0
-    put_job(txn, record)
+    if record.type is not JobType.CRON:  # Such runs are many, and cron.job_run_details has their history.
+        put_job(txn, record)
 
 
 def revoke_claim(txn: Txn, record: JobRecord, status: Status, now_us: int) -> None:

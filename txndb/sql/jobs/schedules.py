@@ -2,33 +2,21 @@
 
 from __future__ import annotations
 
-import re
-from datetime import UTC, datetime
 from typing import Final
 
 import msgspec
-from cronsim import CronSim, CronSimError
 
 from txndb.encoding.keys import prefix_end
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.store import SCHEDULES
 from txndb.sql.jobs.records import CLOCKS_APART_US, JobOwner, id_key, read_jobs
+from txndb.sql.types.datetime.cron import next_time
 from txndb.txn.api import Lock, ReadView, Txn
 
 ALWAYS: Final = "ALWAYS"
 SCHEDULES_MAX: Final = 1000
 _HOUR_US: Final = 3600 * 1_000_000
-_NICKNAMES: Final = {
-    "@hourly": "0 * * * *",
-    "@daily": "0 0 * * *",
-    "@midnight": "0 0 * * *",
-    "@weekly": "0 0 * * 0",
-    "@monthly": "0 0 1 * *",
-    "@yearly": "0 0 1 1 *",
-    "@annually": "0 0 1 1 *",
-}
-_RANGE_TO_SUNDAY: Final = re.compile(r"\b(MON|TUE|WED|THU|FRI|SAT|[1-6])-(?:SUN|0)\b", re.IGNORECASE)
 
 
 class Schedule(msgspec.Struct, kw_only=True):
@@ -67,23 +55,6 @@ class Schedule(msgspec.Struct, kw_only=True):
 
 
 decode_schedule: Final = msgspec.msgpack.Decoder(Schedule).decode
-
-
-def next_time(expression: str, after_us: int) -> int:
-    """Return the first later time that a cron expression names, in UTC. Raise 22023 for an invalid expression."""
-    fields = _NICKNAMES.get(expression.strip().lower(), expression).split()
-    try:
-        if len(fields) != 5:
-            raise CronSimError("Wrong number of fields")
-        fields[-1] = _RANGE_TO_SUNDAY.sub(r"\1-7", fields[-1])
-        found = next(CronSim(" ".join(fields), datetime.fromtimestamp(after_us // 1_000_000, UTC)), None)
-        if found is None:
-            raise CronSimError("The expression matches no future time")
-    except (CronSimError, ValueError) as error:
-        hint = f"Give minute, hour, day of month, month and day of week, or one of {', '.join(_NICKNAMES)}."
-        message = f'invalid cron expression "{expression}"'
-        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message, detail=f"{error}.", hint=hint) from None
-    return int(found.timestamp()) * 1_000_000
 
 
 def default_full_backup(recurrence: str, now_us: int) -> str:

@@ -36,6 +36,7 @@ from txndb.sql.session.configuration.timeouts import RetryDeadline
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.queries.portal_registry import OpenQueries
 from txndb.sql.session.undo import StatementMark
+from txndb.txn.api import Txn
 
 T = TypeVar("T")
 ATTEMPTS_MAX: Final = 50
@@ -72,6 +73,8 @@ class Transactions:
         self._committing: Block | None = None
         self.before_commit: Callable[[Block], Awaitable[None]] | None = None
         """A callback that runs just before each commit, to apply the ON COMMIT actions of temporary tables."""
+        self.fence: Callable[[Txn], Awaitable[None]] | None = None
+        """The last check of each transaction that writes, in the session of a cron job (rule J13)."""
         self.after_ddl: Callable[[Block], None] = lambda block: None
         """A callback that runs after a transaction with DDL has committed."""
 
@@ -234,6 +237,8 @@ class Transactions:
             block.advisory_lease = self.context.locks.advisory_lease
             if catalog_use.own_ddl:
                 await self._run_or_roll_back(block, catalog_use.note_private_ddl(self.context.info.temporary))
+            if self.fence is not None and block.txn is not None and block.txn.has_writes:
+                await self._run_or_roll_back(block, self.fence(block.txn))
             await block.commit()
             if block.txn is not None:
                 self.context.committed_range_count = block.txn.committed_range_count

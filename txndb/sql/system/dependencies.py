@@ -143,6 +143,9 @@ def _of_extensions(builtins: Builtins, view: View) -> Iterator[Row]:
         installed[EXTENSIONS[extension.name].id] = own = locate(extension)
         if extension.schema_id != PG_CATALOG_OID:
             yield _row(own, ("pg_namespace", extension.schema_id, 0), "n")
+        for member in map(catalog.by_id, extension.member_ids):
+            if member is not None:
+                yield _row((member.KIND.system_catalog, member.id, 0), own, "e")
         for required in (catalog.extension(here, name) for name in EXTENSIONS[extension.name].requires):
             if required is not None:
                 yield _row(own, locate(required), "n")

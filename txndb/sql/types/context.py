@@ -155,6 +155,8 @@ class EvalContext:
     database: str = ""
     ctids: Ctids = field(default_factory=Ctids)
     routines: RoutineCalls | None = None
+    calling_role_id: Callable[[], int] | None = None
+    """Returns the role that has called the running SECURITY DEFINER function."""
     check_index: Callable[[int], None] | None = None
     """Verifies the index with this oid, for the extension amcheck."""
     current_row_key: Callable[..., tuple[Datum, ...]] | None = None

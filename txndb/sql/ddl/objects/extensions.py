@@ -57,6 +57,12 @@ async def create_extension(c: DdlContext, node: ast.CreateExtension) -> str:
             f'extension "{node.name}" has no installation script nor update path for version "{version}"'
         )
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message)
+    if not available.is_relocatable:
+        if node.schema not in (None, "pg_catalog"):
+            raise FeatureNotSupportedError(
+                f'extension "{node.name}" must be installed in schema "pg_catalog"'
+            )
+        node = replace(node, schema="pg_catalog")
     schema = node.schema or next((s for s in c.info.effective_path(c.catalog) if s != c.info.temporary), None)
     if schema is None:
         raise sql_error(SqlState.INVALID_SCHEMA_NAME, "no schema has been selected to create in")
@@ -109,7 +115,7 @@ def move_extension(c: DdlContext, node: ast.Rename) -> None:
     found = find_extension(c, node.name)
     schema_id = _schema_id(c, node.new)
     assert found is not None
-    if found.name == PLPGSQL.name and schema_id != found.schema_id:
+    if not EXTENSIONS[found.name].is_relocatable and schema_id != found.schema_id:
         raise FeatureNotSupportedError(f'extension "{found.name}" does not support SET SCHEMA')
     if schema_id != found.schema_id:
         c.needs("extensions outside the schema public", node.pos, Since.EXTENSION_OBJECTS)

@@ -26,7 +26,7 @@ from txndb.releases.versions import Since
 from txndb.resources.limits import EXPORTED_SNAPSHOTS_MAX
 from txndb.sql.catalog.activity import TransactionCounts
 from txndb.sql.catalog.buckets import new_bucket_starts
-from txndb.sql.catalog.descriptors import SubscriptionDesc, TableDesc
+from txndb.sql.catalog.descriptors import ExtensionDesc, SubscriptionDesc, TableDesc
 from txndb.sql.catalog.leases import Age
 from txndb.sql.catalog.open_objects import NONE_OPEN, OpenObjects, after_rollback
 from txndb.sql.catalog.snapshot import Catalog
@@ -35,12 +35,14 @@ from txndb.sql.catalog.virtual import EndsWithTransaction
 from txndb.sql.executor.deferred import Deferred, Mark
 from txndb.sql.executor.key_changes import KeyChanges
 from txndb.sql.executor.read_committed import StatementView
+from txndb.sql.functions.extensions import CRON
+from txndb.sql.jobs.cron import CHANNEL
 from txndb.sql.session.advisory.table import CommitDeadline, SessionLease
 from txndb.sql.session.blocks.block_state import BlockState, ReadMode
 from txndb.sql.session.blocks.catalog_use import CatalogUse
 from txndb.sql.session.blocks.snapshot_isolation import HiddenIndexes
 from txndb.sql.session.configuration.settings import Settings, StoredValue
-from txndb.sql.session.notifications import PendingNotifies
+from txndb.sql.session.notifications import NO_DATABASE, Notification, PendingNotifies
 from txndb.sql.session.shared.abort_causes import AbortCause
 from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.statistics.cache import BULK_ROWS, TransactionEvents
@@ -464,15 +466,17 @@ class Block:
             self.services.statements.log(line)
         self.apply_notifies()
         if self.catalog_use.own_ddl:
-            self._restart_subscriptions()
+            self._wake_jobs()
             await self._split_buckets()
 
-    def _restart_subscriptions(self) -> None:
-        """Make the jobs of changed subscriptions react now, instead of at the next poll."""
+    def _wake_jobs(self) -> None:
+        """Make the jobs of changed subscriptions and of a new pg_cron react now, instead of at the next poll."""
         for before, after in self.catalog_use.changes():
             revision = before.revision if isinstance(before, SubscriptionDesc) else 0
             if isinstance(after, SubscriptionDesc) and after.revision != revision:
                 self.services.jobs.restart(after.job_number)
+            elif isinstance(after, ExtensionDesc) and after.name == CRON.name:
+                self.services.notifications.send(NO_DATABASE, [Notification(0, CHANNEL, "")])
 
     async def end_snapshot(self) -> None:
         """End the snapshot of a single query that has succeeded. It has nothing to commit."""

@@ -33,6 +33,7 @@ class Identity:
         self._settings = settings
         self._permitted: dict[tuple[str, str], RoleDesc] = {}
         self._acting_role: RoleDesc | None = None
+        self._calling_role: RoleDesc | None = None
         self._search_path = search_path
         self._roles_key = ""
         self._semantics_key = ""
@@ -93,13 +94,20 @@ class Identity:
         """Switch the current user temporarily, to the owner of a function or of a table under maintenance."""
         role = (catalog or self._functions.catalog).role_or_database(role_id)
         outer = self._acting_role
+        outer_caller = self._calling_role
+        self._calling_role = outer or self.outer_user
         self._acting_role = role if isinstance(role, RoleDesc) else plain_role(role_id, "")
         self._update_session_info()
         try:
             yield
         finally:
             self._acting_role = outer
+            self._calling_role = outer_caller
             self._update_session_info()
+
+    def calling_role_id(self) -> int:
+        """Return the role that has called the running SECURITY DEFINER function, or outside one the current user."""
+        return (self._calling_role or self.outer_user).id
 
     def redact_error(self, error: TxndbError) -> None:
         """Remove an error's detail if it shows data that the current user may not read."""

@@ -1,0 +1,232 @@
+"""Finds the jobs of pg_cron that are due, and runs them on this node. `JobAdopter` drives it.
+
+A poll reads the first entries of an index on the jobs' next times, so its cost does not depend on the number of jobs.
+A node polls when the earliest job is due, when cron.job has changed, and when a run of its own has ended. It also polls
+as often as an idle adopter, in case a notification was lost. Nodes race for a due job, and a transaction decides.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import traceback
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from typing import Final
+
+from txndb.errors import TxndbError, best_effort, ignoring_expected_errors, log_if_internal
+from txndb.sql.catalog.store import CRON_INSTALLATIONS, descriptor_key
+from txndb.sql.jobs.claims import Claim, ClaimLostError
+from txndb.sql.jobs.cron import CHANNEL, CronRun, RunFence, read_running
+from txndb.sql.jobs.records import id_key
+from txndb.sql.session.notifications import Notification
+from txndb.sql.session.session import Session
+from txndb.sql.session.shared.services import SqlServices
+from txndb.sql.startup import open_maintenance_session, open_session
+from txndb.sql.workers import cron_job
+from txndb.sql.workers.cron_tables import (
+    INTERRUPTED,
+    PRUNED_EVERY_RUNS,
+    CronTables,
+    DueJob,
+    Outcome,
+    with_tables,
+)
+from txndb.sql.workers.job_runner import RECORDING_S
+from txndb.txn.api import Txn
+from txndb.txn.run import run as run_transaction
+
+RUNNING_MAX: Final = 32
+"""The most runs that one node executes at a time for one installation."""
+_STARTED_PER_POLL: Final = 8
+
+
+@asynccontextmanager
+async def _scheduler_session(services: SqlServices, database_id: int) -> AsyncIterator[Session]:
+    session = await open_maintenance_session(
+        services, "pg_cron scheduler", database_id=database_id, search_path="pg_catalog"
+    )
+    try:
+        session.context.settings.defaults["txndb.ordered_sequences"] = "on"  # Run ids must rise across nodes.
+        session.context.apply_settings()
+        yield session
+    finally:
+        await session.close()
+
+
+async def end_interrupted_run(services: SqlServices, claim: Claim) -> None:
+    """Record as failed a run whose node has lost its claim. The command is not repeated (rule J13)."""
+    run = await services.jobs.read_details(claim.id, CronRun)
+    async with _scheduler_session(services, run.database_id) as session:
+        await cron_job.end_run(session, claim, run, Outcome("failed", INTERRUPTED))
+    services.statements.log(f"run {run.run_id} of cron job {run.cron_job_id} has failed with its node")
+
+
+class CronScheduler:
+    """This node's scheduler for one installation of pg_cron."""
+
+    def __init__(
+        self,
+        services: SqlServices,
+        monotonic_us: Callable[[], int],
+        *,
+        extension_id: int,
+        database_id: int,
+        watch_jobs: Callable[[], None],
+    ) -> None:
+        """`watch_jobs` makes the adopter poll soon, because a run may have lost its node."""
+        self._services = services
+        self._monotonic_us = monotonic_us
+        self._extension_id = extension_id
+        self._database_id = database_id
+        self._watch_jobs = watch_jobs
+        self._busy_poll_us = services.kv.limits.job_claim_us // 5
+        self._idle_poll_us = services.kv.limits.job_claim_us * 3
+        self._next_poll_us = 0
+        self._next_clock_check_us = 0
+        self._is_polling = False
+        self._has_run_ended = False
+        """Whether a run of this node has ended since the latest poll began."""
+        self._tasks: dict[int, asyncio.Task[None]] = {}
+        """The runs that this node is executing or trying to start, by the id of their cron job."""
+        services.notifications.begin(database_id, CHANNEL, self)
+
+    def close(self) -> None:
+        self._services.notifications.end(self._database_id, CHANNEL, self)
+
+    def take(self, notification: Notification) -> None:
+        """Note that cron.job has changed."""
+        self._next_poll_us = 0
+
+    def on_time(self) -> None:
+        if self._services.jobs.is_stopping:  # The run would be interrupted, so other nodes take it.
+            return
+        if self._next_poll_us <= self._monotonic_us() and not self._is_polling:
+            self._is_polling = True
+            self._has_run_ended = False
+            self._next_poll_us = self._monotonic_us() + self._idle_poll_us
+            self._services.host.spawn(self._poll(), "pg_cron scheduler")
+
+    def _poll_within(self, delay_us: int) -> None:
+        self._next_poll_us = min(self._next_poll_us, self._monotonic_us() + delay_us)
+
+    async def _poll(self) -> None:
+        try:
+            async with _scheduler_session(self._services, self._database_id) as session:
+                if await with_tables(session, self._start_due_jobs, read_only=True):
+                    await self._correct_next_times(session)
+                else:
+                    await run_transaction(self._services.kv, self._forget_if_dropped)
+        except TxndbError as error:
+            log_if_internal(error)
+            self._poll_within(self._busy_poll_us)
+        finally:
+            self._is_polling = False
+        if self._has_run_ended:
+            self.on_time()
+
+    async def _start_due_jobs(self, tables: CronTables) -> bool:
+        """Start some of the jobs that are due, and plan the next poll. Return whether the extension exists."""
+        if not await tables.is_installed(self._extension_id):
+            return False
+        running = await read_running(tables.block.view, self._database_id)
+        room = min(_STARTED_PER_POLL, RUNNING_MAX - len(self._tasks))
+        for job_id, due_us in await tables.earliest(len(running | self._tasks.keys()) + room + 1):
+            delay_us = due_us - self._services.wall_us()
+            self._poll_within(delay_us)
+            if delay_us > 0:
+                break
+            if job_id in running:
+                self._watch_jobs()
+            elif room > 0 and job_id not in self._tasks:
+                room -= 1
+                self._tasks[job_id] = self._services.host.spawn(
+                    self._run_guarded(job_id), f"cron job {job_id}"
+                )
+        return True
+
+    async def _correct_next_times(self, session: Session) -> None:
+        if self._monotonic_us() < self._next_clock_check_us:
+            return
+        self._next_clock_check_us = self._monotonic_us() + self._idle_poll_us
+        wall_us = self._services.wall_us
+        if await with_tables(session, lambda tables: tables.planned_by_fast_clock(wall_us()), read_only=True):
+            await with_tables(session, lambda tables: tables.plan_again(wall_us()))
+            self._poll_within(0)
+
+    async def _forget_if_dropped(self, txn: Txn) -> None:
+        if await txn.get([descriptor_key(self._extension_id)]) == [None]:
+            txn.delete(id_key(CRON_INSTALLATIONS, self._extension_id))
+            await txn.commit()
+        else:  # This node's catalog is older than the extension.
+            self._poll_within(self._busy_poll_us)
+
+    async def _run_guarded(self, job_id: int) -> None:
+        """Run a job and contain its errors. After one, the next poll tries again, or a node adopts the run."""
+        has_run = False
+        try:
+            with suppress(ClaimLostError), ignoring_expected_errors():
+                has_run = await self._run(job_id)
+        except Exception:  # noqa: BLE001
+            self._services.statements.log(
+                f"cron job {job_id} failed with an unexpected exception: {traceback.format_exc()}"
+            )
+        finally:
+            del self._tasks[job_id]
+        if has_run:  # Further jobs may be waiting for room, or this one for the end of its run.
+            self._has_run_ended = True
+            self._poll_within(0)
+            self.on_time()
+
+    async def _run(self, job_id: int) -> bool:
+        """Run a job unless another node is first. Return whether this node has run it."""
+        process_id = self._services.new_process_id()
+        async with _scheduler_session(self._services, self._database_id) as session:
+            started = await cron_job.start_run(session, self._extension_id, job_id, process_id)
+            database = session.context.info.database
+        if started is None:
+            return False
+        job, run, claim = started
+        async with claim.renewing():
+            try:
+                cron_job.check_not_copied(job, database)
+                outcome = await self._execute(job, process_id, RunFence(run, claim.id))
+            except TxndbError as error:
+                log_if_internal(error)
+                self._services.statements.log(
+                    f"run {run.run_id} of cron job {job.id} has failed with SQLSTATE {error.code}"
+                )
+                outcome = cron_job.failure_of(error)
+            await self._record_end(claim, run, outcome)
+        if job.run_count % PRUNED_EVERY_RUNS == 0:
+            with best_effort():
+                await self._prune(run)
+        return True
+
+    async def _execute(self, job: DueJob, process_id: int, fence: RunFence) -> Outcome:
+        options = {"application_name": cron_job.APPLICATION_NAME}
+        session = await open_session(self._services, job.username, job.database, options)
+        try:
+            session.process_id = process_id
+            cron_job.check_owner(job, session)
+            return await cron_job.execute_command(session, job.command, fence)
+        finally:
+            with best_effort():
+                await session.close()
+
+    async def _record_end(self, claim: Claim, run: CronRun, outcome: Outcome) -> None:
+        """Try until the outcome is recorded or the claim is lost, because no other node knows the outcome."""
+        while True:
+            try:
+                async with _scheduler_session(self._services, self._database_id) as session:
+                    return await cron_job.end_run(session, claim, run, outcome)
+            except TxndbError as error:
+                log_if_internal(error)
+                await asyncio.sleep(RECORDING_S)
+
+    async def _prune(self, run: CronRun) -> None:
+        async def prune(tables: CronTables) -> None:
+            if await tables.is_installed(run.extension_id):
+                await tables.prune(run.cron_job_id, run.run_id)
+
+        async with _scheduler_session(self._services, self._database_id) as session:
+            await with_tables(session, prune)
