@@ -10,8 +10,10 @@ from txndb.primitives.ids import Timestamp
 from txndb.sim.broken.variants import Variant
 from txndb.sql.backup.archive import BackupWriter
 from txndb.sql.jobs.claims import Claim
+from txndb.sql.jobs.cron import RunFence
 from txndb.sql.jobs.records import JobRecord
 from txndb.sql.workers.backup_job import BackupPlan
+from txndb.txn.api import Txn
 
 _new_writer = BackupWriter.__init__
 
@@ -31,9 +33,14 @@ async def _any_timestamp(self: Claim) -> Timestamp:
     return self._kv.snapshot().fix()
 
 
+async def _no_fence(self: RunFence, txn: Txn) -> None:
+    """Break rule J13: a run of a cron job commits without checking that no other node has ended it."""
+
+
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "J1": [Variant(Claim, "_must_hold", _always_holds)],
     "J3": [Variant(BackupWriter, "__init__", _writer_of_first_run)],
     "J4": [Variant(Claim, "fenced_timestamp", _any_timestamp)],
     "J6": [Variant(BackupPlan, "protect", lambda self, txn, job_id: None)],
+    "J13": [Variant(RunFence, "check", _no_fence)],
 }

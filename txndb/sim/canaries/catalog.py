@@ -15,6 +15,7 @@ from txndb.sim.canaries.scenes import (
     BANK,
     BATCHES,
     CONTENDED,
+    CRON,
     DDL,
     DEPOSED_LEADERS,
     FAR_CLOCKS,
@@ -773,6 +774,7 @@ CANARIES: Final = (
         scene=JOBS.but(seconds=40.0),
         caught_by="results of jobs",
     ),
+    Canary("J13", "a run of a cron job commits after it was ended", scene=CRON, caught_by="results of jobs"),
     Canary(
         "snapshot-moment",
         "every read of a snapshot takes a timestamp of its own",

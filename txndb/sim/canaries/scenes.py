@@ -141,6 +141,7 @@ BACKGROUND: Final = Scene("register", clients=1, think_us=400_000, seconds=5.0, 
 STREAM: Final = BACKGROUND.but(streams=True)
 SUBSCRIPTION: Final = BACKGROUND.but(subscribes=True)
 JOBS: Final = BACKGROUND.but("job", seconds=15.0)
+CRON: Final = BACKGROUND.but("cron", seconds=20.0)
 AT_REST: Final = BACKGROUND.but(seconds=0.1)
 
 

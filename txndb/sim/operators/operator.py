@@ -12,6 +12,7 @@
 - It copies the database as a template, and writes large objects (`txndb.sim.operators.templates`).
 - It hash-shards indexes (`txndb.sim.operators.sharding`), and starts jobs whose nodes fail
   (`txndb.sim.operators.jobs`).
+- It disrupts the node that runs a job of pg_cron (`txndb.sim.operators.cron`).
 
 It has its own schedule, so that a seed injects the same faults with or without it.
 """
@@ -32,6 +33,7 @@ from txndb.sim.machine.host import SimHost
 from txndb.sim.nemesis.scene import Scene
 from txndb.sim.operators.backups import BackupActor
 from txndb.sim.operators.colocation import Colocator
+from txndb.sim.operators.cron import CronActor
 from txndb.sim.operators.feed import Feed
 from txndb.sim.operators.jobs import JobActor
 from txndb.sim.operators.latewrite import LateWrite
@@ -47,6 +49,7 @@ from txndb.sim.operators.subscriber import Subscriber
 from txndb.sim.operators.templates import TemplateActor
 from txndb.sim.options import (
     COLOCATE,
+    CRON,
     FEED_KINDS,
     JOB,
     LATE_WRITE,
@@ -111,6 +114,8 @@ class Operator:
         self._backups = BackupActor(hosts, trace, problem)
         self._jobs = JobActor(hosts, trace, problem)
         self._scheduled = ScheduledBackups(hosts, trace)
+        self._cron = CronActor(hosts, trace)
+        self._problem = problem
         self._past = PastReader(client, PAST_CLIENT, trace, problem)
         self._busy: dict[str, asyncio.Task[None]] = {}
         self._actions: dict[str, Callable[[Random], Awaitable[None]]] = {
@@ -123,6 +128,7 @@ class Operator:
             "old_read": self._past.act,
             "upgrade": self._upgrade,
             JOB: self._jobs.act,
+            CRON: self._cron.act,
             SHARD: self._sharder.act,
             COLOCATE: self._colocator.act,
             REFERENCE: self._references.act,
@@ -143,6 +149,8 @@ class Operator:
             await self._jobs.set_up()
         if self._options.schedules_backups:
             await self._scheduled.set_up(client)
+        if CRON in self._options.database_kinds:
+            await self._cron.set_up()
         if self._late is not None:
             await self._late.set_up(client)
         if self._stream is not None:
@@ -192,6 +200,9 @@ class Operator:
         """Check and end the work that would keep the healed cluster from coming to rest."""
         if self._options.subscribes:
             await self._subscriber.check_and_drop()
+        if CRON in self._options.database_kinds:
+            for problem in await self._cron.settle():
+                self._problem(problem)
 
     async def check(self, client: Client) -> list[str]:
         """Return the problems with the results of the operator's actions, once the cluster is idle."""
