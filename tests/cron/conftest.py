@@ -1,3 +1,5 @@
+"""Shuts down the simulated clusters of each test of pg_cron."""
+
 import pytest
 
 from tests.support.cluster.lease_world import dispose_worlds

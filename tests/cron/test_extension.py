@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
-from tests.support.cron import AS_ALICE, cluster_with_cron, next_outcome, rows_when_any, sqlstate_of
+from tests.support.pg_cron import AS_ALICE, cluster_with_cron, next_outcome, rows_when_any, sqlstate_of
 from txndb.releases.versions import Since
 
 breadth = pytest.mark.breadth(reason="The gate checks the functions, their privileges and the rules of runs.")

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
-from tests.support.cron import next_outcome
+from tests.support.pg_cron import next_outcome
 from tests.support.postgres.server import behaving_as
 from tests.support.sql.dumps import Client
 from txndb.sql.parse import parse

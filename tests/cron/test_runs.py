@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
-from tests.support.cron import AS_ALICE, cluster_with_cron, next_outcome, rows_when_any, sqlstate_of
+from tests.support.pg_cron import AS_ALICE, cluster_with_cron, next_outcome, rows_when_any, sqlstate_of
 from txndb.sim.canaries.scenes import CRON
 from txndb.sim.machine.process import node_parts
-from txndb.sim.operators.cron import problems_in
+from txndb.sim.operators.cron_jobs import problems_in
 from txndb.sim.world import World
 from txndb.sql.cron_scheduler import RUNNING_MAX, CronScheduler
 from txndb.sql.workers import cron_tables

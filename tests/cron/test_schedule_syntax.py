@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 import pytest
 
 from txndb.errors import TxndbError
-from txndb.sql.types.datetime.cron import next_job_time
+from txndb.sql.types.datetime.cron_expressions import next_job_time
 
 
 def microseconds(text):

@@ -149,7 +149,7 @@ JOB: Final = "job"
 """The operator action that starts a background job and disrupts its node (`txndb.sim.operators.jobs`)."""
 JOB_SHARE: Final = 0.1
 CRON: Final = "cron"
-"""The operator action that disrupts a run of pg_cron (`txndb.sim.operators.cron`). Only scenes have it."""
+"""The operator action that disrupts a run of pg_cron (`txndb.sim.operators.cron_jobs`). Only scenes have it."""
 SUBSCRIPTION: Final = "subscription"
 SUBSCRIPTION_SHARE: Final = 0.08
 STREAM: Final = "stream"

@@ -22,7 +22,7 @@ from txndb.sql import cron_scheduler
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.store import CRON_INSTALLATIONS, SCHEDULES, id_in_key
 from txndb.sql.jobs.claims import Claim, ClaimLostError
-from txndb.sql.jobs.cron import CHANNEL
+from txndb.sql.jobs.cron_runs import CHANNEL
 from txndb.sql.jobs.records import (
     ACTIVE_JOBS,
     JobRecord,

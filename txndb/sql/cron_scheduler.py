@@ -16,7 +16,7 @@ from typing import Final
 from txndb.errors import TxndbError, best_effort, ignoring_expected_errors, log_if_internal
 from txndb.sql.catalog.store import CRON_INSTALLATIONS, descriptor_key
 from txndb.sql.jobs.claims import Claim, ClaimLostError
-from txndb.sql.jobs.cron import CHANNEL, CronRun, RunFence, read_running
+from txndb.sql.jobs.cron_runs import CHANNEL, CronRun, RunFence, read_running
 from txndb.sql.jobs.records import id_key
 from txndb.sql.session.notifications import Notification
 from txndb.sql.session.session import Session

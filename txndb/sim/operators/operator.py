@@ -12,7 +12,7 @@
 - It copies the database as a template, and writes large objects (`txndb.sim.operators.templates`).
 - It hash-shards indexes (`txndb.sim.operators.sharding`), and starts jobs whose nodes fail
   (`txndb.sim.operators.jobs`).
-- It disrupts the node that runs a job of pg_cron (`txndb.sim.operators.cron`).
+- It disrupts the node that runs a job of pg_cron (`txndb.sim.operators.cron_jobs`).
 
 It has its own schedule, so that a seed injects the same faults with or without it.
 """
@@ -33,7 +33,7 @@ from txndb.sim.machine.host import SimHost
 from txndb.sim.nemesis.scene import Scene
 from txndb.sim.operators.backups import BackupActor
 from txndb.sim.operators.colocation import Colocator
-from txndb.sim.operators.cron import CronActor
+from txndb.sim.operators.cron_jobs import CronActor
 from txndb.sim.operators.feed import Feed
 from txndb.sim.operators.jobs import JobActor
 from txndb.sim.operators.latewrite import LateWrite

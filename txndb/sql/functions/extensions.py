@@ -14,13 +14,13 @@ from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
 from txndb.sql.functions import (
     amcheck,
-    cron,
     cubes,
     earthdistance,
     embeddings,
     hstore,
     ltree,
     passwords,
+    pg_cron,
     tablefunc,
     trigrams,
     unaccent,
@@ -185,7 +185,7 @@ CRON: Final = _added(
     13580,
     ("1.6",),
     "Job scheduler for PostgreSQL",
-    cron.members,
+    pg_cron.members,
     since=Since.CRON,
     trusted=False,
     is_relocatable=False,

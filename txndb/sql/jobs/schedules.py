@@ -11,7 +11,7 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.store import SCHEDULES
 from txndb.sql.jobs.records import CLOCKS_APART_US, JobOwner, id_key, read_jobs
-from txndb.sql.types.datetime.cron import next_time
+from txndb.sql.types.datetime.cron_expressions import next_time
 from txndb.txn.api import Lock, ReadView, Txn
 
 ALWAYS: Final = "ALWAYS"

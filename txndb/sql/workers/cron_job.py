@@ -16,7 +16,7 @@ from typing import Final
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.jobs.claims import Claim
-from txndb.sql.jobs.cron import CronRun, RunFence, is_running, mark_running
+from txndb.sql.jobs.cron_runs import CronRun, RunFence, is_running, mark_running
 from txndb.sql.jobs.records import JobOwner, JobType
 from txndb.sql.session.api import Result
 from txndb.sql.session.session import Session

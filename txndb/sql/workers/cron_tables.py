@@ -13,7 +13,7 @@ from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.planning.source import make_source
 from txndb.sql.session.session import Session
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
-from txndb.sql.types.datetime.cron import next_job_time
+from txndb.sql.types.datetime.cron_expressions import next_job_time
 
 T = TypeVar("T")
 RUNS_KEPT_PER_JOB: Final = 1000

@@ -36,7 +36,7 @@ from txndb.sql.executor.deferred import Deferred, Mark
 from txndb.sql.executor.key_changes import KeyChanges
 from txndb.sql.executor.read_committed import StatementView
 from txndb.sql.functions.extensions import CRON
-from txndb.sql.jobs.cron import CHANNEL
+from txndb.sql.jobs.cron_runs import CHANNEL
 from txndb.sql.session.advisory.table import CommitDeadline, SessionLease
 from txndb.sql.session.blocks.block_state import BlockState, ReadMode
 from txndb.sql.session.blocks.catalog_use import CatalogUse

@@ -11,7 +11,7 @@ from txndb.sql.functions.definition import Builtin, Function
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import OID, TEXT, TIMESTAMPTZ
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
-from txndb.sql.types.datetime.cron import LATEST_US, next_job_time
+from txndb.sql.types.datetime.cron_expressions import LATEST_US, next_job_time
 
 
 def _next_run(schedule: str, after: int) -> int | None:
