@@ -144,6 +144,16 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} knows of no good backup in the last 26 hours; see SHOW SCHEDULES and SHOW JOBS"
+      - alert: TxndbBackupScheduleNotCurrent
+        # The age of a schedule that has never succeeded is +Inf. Raise the limit for schedules that run less than daily.
+        expr: >-
+          min without (instance, node) (txndb_backup_schedule_age_seconds) > 26 * 3600
+          or max without (instance, node) (txndb_backup_schedule_paused) > 0
+          or max without (instance, node) (txndb_backup_schedule_failing) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Schedule {{ $labels.schedule }} is paused, is failing, or has no success in the last 26 hours; see the console's Jobs page"
       - alert: TxndbSlotLagging
         expr: max without (instance, node) (txndb_slot_lag_seconds) > 300
         for: 10m

@@ -1,5 +1,7 @@
 """Node health, waiting for peers at startup, statement traces and the slow-statement log."""
 
+import re
+
 import pytest
 
 from tests.support.cluster.disk_space import set_free_space
@@ -129,9 +131,10 @@ def test_trace_shows_lock_waits_replication_rounds_and_syncs(world):
 
 
 def test_slow_statement_is_logged_on_one_line_with_constants_redacted(world):
-    world.at(1, "SELECT pg_sleep(1.5),\n'secret'")
+    world.at(1, """SET application_name = 'night "shift"'""", "SELECT pg_sleep(1.5),\n'secret'")
     (line,) = logged(world, "slow statement")
-    assert "pg_sleep" in line and "secret" not in line
+    assert re.search(r"slow statement, 1\.5\d\d s: SELECT pg_sleep", line) and "secret" not in line
+    assert line.endswith(r' -- role="root" database="defaultdb" application="night \"shift\""')
     assert (
         for_log("""x "it's" E'a\\'b' 'c''d' $q$e$q$ $1 t2 3.5 -- it's\n\x1b 'f""")
         == """x "it's" ? ? ? $1 t2 ? ? ? ?"""

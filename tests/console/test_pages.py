@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import html
 import re
 from asyncio import Task
 
@@ -11,73 +10,16 @@ import pytest
 
 from tests.support.cluster.clients import POSTGRES_18, WAITS, Client
 from tests.support.cluster.lease_world import dispose_worlds
-from tests.support.cluster.placement_world import PlaceWorld
+from tests.support.console import ConsoleWorld
 from txndb.cluster.columnar.tasks import TaskRunner
-from txndb.console.console import PAGES, Console
-from txndb.console.history import SAMPLE_US, SAMPLES_MAX, Sample, Window, percentile_us, resample
+from txndb.console.console import PAGES
+from txndb.console.history import SAMPLE_LAYOUTS, SAMPLE_US, Sample, Window, percentile_us, resample
 from txndb.console.statements import _with_plan
-from txndb.releases.versions import Since
 from txndb.sql.catalog import store
 from txndb.sql.catalog.activity import StatementKey
 from txndb.sql.explain import describe
 from txndb.sql.plan import physical
 from txndb.sql.session.shared.statement_stats import BOUNDS_US
-
-
-class ConsoleWorld(PlaceWorld):
-    """A simulated cluster whose nodes serve the web console.
-
-    The nodes whose numbers are in `older` imitate an earlier release that has no console.
-    """
-
-    def __init__(self, *arguments, older=(), **settings):
-        self._older, self.consoles = older, {}
-        super().__init__(*arguments, **settings)
-
-    def join(self, number):
-        if number in self._older:
-            self.hosts[number - 1].binary_version = Since.CONSOLE - 1
-        super().join(number)
-        if number not in self._older:
-            self.consoles[number] = self.inside(number, self._open(self.node(number)))
-
-    async def _open(self, node):
-        return Console(node, [f"2026-01-01T00:00:0{node.node}.000Z <b>hello from {node.node}"], node.metrics)
-
-    def inside(self, number, work, bound_s=60.0):
-        return self.finish(self.hosts[number - 1].incarnation.spawn(work), bound_s)
-
-    def html(self, name, bound_s=0.6, **options):
-        first = min(self.consoles)
-        return self.inside(first, self.consoles[first].page(name, options), bound_s)
-
-    def text(self, name, bound_s=0.6, **options):
-        """Return the web console page `name` as plain text, with `|` after each table cell.
-
-        The page comes from the lowest-numbered node that has a console.
-        """
-        page = self.html(name, bound_s, **options).replace("</td>", " | ").replace("</thead>", " / ")
-        return html.unescape(" ".join(re.sub("<[^>]*>", "", page.partition("<main>")[2]).split()))
-
-    def lines(self, title, **options):
-        """Return the data of the chart `title` on the console's overview page, as a list of values for each series
-        name.
-
-        The values are the strings that the chart's tooltip shows.
-        """
-        chart = (
-            self.html("overview", **options).partition(f"<h2>{title} <small")[2].partition("</section>")[0]
-        )
-        found = re.findall(r'</i>([\w ]+) <b data-values="([^"]*)"', chart)
-        return {name: values.split("|") for name, values in found}
-
-    def record(self, number, count, spent_us):
-        for _ in range(count):
-            self.node(number).sql.services.statements.count(0, 0, "SELECT", None, spent_us, failed=False)
-
-    def next_sample(self):
-        """Advance simulated time until the web console has taken its next sample of the metrics."""
-        self.wait(2 + -self.node(1).env.time.wall_us() % SAMPLE_US / 1e6)
 
 
 @pytest.fixture(autouse=True)
@@ -107,7 +49,9 @@ def test_console_charts_merge_all_nodes_histograms_and_keep_past_samples_from_a_
 
 def test_console_retains_enough_metric_samples_for_a_one_hour_chart():
     now_us = 10**15 + 29_000_000
-    ends_us = range(now_us // SAMPLE_US * SAMPLE_US, 0, -SAMPLE_US)[:SAMPLES_MAX][::-1]
+    page_us, slots = SAMPLE_LAYOUTS[SAMPLE_US]
+    kept = (slots - 1) * page_us // SAMPLE_US
+    ends_us = range(now_us // SAMPLE_US * SAMPLE_US, 0, -SAMPLE_US)[:kept][::-1]
     samples = [Sample(end_us, 5, [1, 2], 1, 0, 0, 0, end_us, 0, 0) for end_us in ends_us]
     window = Window.before(now_us, 3_600_000_000, 30_000_000)
     assert resample(samples, window) == [
@@ -170,7 +114,9 @@ def test_console_shows_data_from_all_nodes_with_sql_literals_redacted_and_html_e
     assert re.findall(r"<b>hello from (\d)", world.text("logs", node="2")) == ["2"]
     for name in PAGES:
         for value in ("<b>", "²", "9" * 30, "-1", "0"):
-            options = dict.fromkeys(("page", "sort", "table", "by", "window", "node"), value)
+            options = dict.fromkeys(
+                ("page", "sort", "table", "by", "window", "node", "search", "until"), value
+            )
             assert "<b>" not in world.html(name, **options).partition("<main>")[2].replace("</h2><b>", "")
 
 

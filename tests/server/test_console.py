@@ -121,6 +121,29 @@ def test_console_shows_cluster_activity_and_the_loss_of_two_nodes(browser, tmp_p
         refused.value.close()
 
 
+@pytest.mark.breadth(
+    reason="It needs a browser and a real node, and the gate has cheaper tests of the history."
+)
+def test_statements_are_found_after_a_restart_and_typing_holds_back_the_refresh(browser, tmp_path):
+    with LocalCluster(tmp_path, 1) as cluster:
+        (node,) = cluster.nodes
+        with psycopg.connect(node.url, autocommit=True) as conn:
+            conn.execute(f'SELECT 1 AS "{HTML_INJECTION}"')
+            conn.execute("SELECT 1 AS unrelated")
+        node.stop()
+        Path(node.info.data, "history", "charts-3600s.0").write_bytes(b"damaged")
+        cluster.restart(node)
+        browser.get(f"http://{node.info.http}/statements?window=7d")
+        wait_for_text(browser, "unrelated")
+        browser.execute_script("document.getElementById('search').focus()")
+        press(browser, HTML_INJECTION.upper())
+        browser.execute_script("return refresh()")
+        press(browser, Keys.ENTER)
+        wait_for_text(browser, "Statements of all nodes (1)", HTML_INJECTION)
+        assert "window=7d" in browser.current_url
+        assert "unreadable page charts-3600s.0" in node.log_path.read_text()
+
+
 @pytest.mark.breadth(reason="It runs a long simulation twice, for a page that only developers see.")
 def test_simulator_timeline_renders_and_tracing_does_not_change_the_run(browser, tmp_path):
     arguments = [

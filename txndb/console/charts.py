@@ -16,7 +16,8 @@ from txndb.console.markup import Html, tag
 from txndb.console.units import Units, figure, quantity, unit_for, utc
 
 COLORS: Final = 8
-_TICKS_US: Final = tuple(minutes * 60_000_000 for minutes in (1, 5, 15))
+_TICKS_US: Final = tuple(minutes * 60_000_000 for minutes in (1, 5, 15, 120, 360, 2880))
+_DAY_US: Final = 24 * 3600 * 1_000_000
 _TIME_LABELS_MAX: Final = 5
 
 
@@ -65,11 +66,12 @@ def _time_axis(window: Window) -> list[Html]:
     first_us = window.ends_us[0]
     length_us = window.end_us - first_us
     every_us = next(us for us in _TICKS_US if length_us <= us * _TIME_LABELS_MAX)
+    pattern = "%H:%M" if every_us < _DAY_US else "%b %d"
     parts = []
     for at_us in range(-(-first_us // every_us) * every_us, window.end_us + 1, every_us):
         x = f"{(at_us - first_us) / length_us:.2%}"
         parts.append(tag("line", x1=x, x2=x, y2="100%", class_="faint"))
-        parts.append(tag("text", utc(at_us, "%H:%M"), x=x, y="100%", dy=16, class_="x"))
+        parts.append(tag("text", utc(at_us, pattern), x=x, y="100%", dy=16, class_="x"))
     return parts
 
 

@@ -16,16 +16,20 @@ function showValues() {
       value.textContent = values[index];
     }
     const time = new Date((chart.dataset.end - (last - index) * chart.dataset.step) / 1000);
-    chart.querySelector("time").textContent = over ? time.toISOString().slice(11, 19) : "";
+    const [from, to] = chart.dataset.step < 60e6 ? [11, 19] : [5, 16];
+    chart.querySelector("time").textContent = over ? time.toISOString().slice(from, to).replace("T", " ") : "";
     chart.classList.toggle("pointed", Boolean(over));
     for (const end of ["x1", "x2"]) chart.querySelector(".cursor").setAttribute(end, `${100 * index / last}%`);
   }
 }
 
-// The focus, open plans and the scroll positions of wide tables survive a refresh.
+// The focus, open plans and the scroll positions of wide tables survive a refresh. A search that is being typed
+// holds the refresh back.
 async function refresh() {
   const answer = await fetch(location.href, { signal: AbortSignal.timeout(8000) });
   const fresh = new DOMParser().parseFromString(await answer.text(), "text/html");
+  const search = document.getElementById("search");
+  if (search && (search === document.activeElement || search.value !== search.defaultValue)) return;
   for (const summary of document.querySelectorAll("details[open] > summary")) {
     fresh.getElementById(summary.id)?.parentElement.setAttribute("open", "");
   }

@@ -14,13 +14,14 @@ from txndb.console.activity import ActivityPages
 from txndb.console.catalog import CatalogReader
 from txndb.console.contention import ContentionPage
 from txndb.console.data import DataPages
-from txndb.console.history import Metrics
+from txndb.console.history import History, Metrics
 from txndb.console.jobs import JobsPage
 from txndb.console.markup import Html, document, state, tag, trouble_list
 from txndb.console.overview import Overview
 from txndb.console.own_health import own_health
 from txndb.console.query import Query
 from txndb.console.replication import ReplicationPage
+from txndb.console.rings import Files
 from txndb.console.statements import StatementPages
 
 PAGES: Final = (
@@ -45,17 +46,21 @@ def path_of(page: str) -> str:
 
 
 class Console:
-    """The console of one node. `log` holds the node's most recent log lines, and `metrics` is what /metrics shows."""
+    """The console of one node. `log` holds the node's most recent log lines, and `metrics` is what /metrics shows.
 
-    def __init__(self, node: Node, log: Iterable[str], metrics: Metrics) -> None:
+    `files` is where the history of the charts and statements is saved.
+    """
+
+    def __init__(self, node: Node, log: Iterable[str], metrics: Metrics, files: Files | None = None) -> None:
         self._node = node
         self._metrics = metrics
+        self.history = History(node, metrics, files)
         reader = CatalogReader(node)
         data = DataPages(node, reader)
-        statements = StatementPages(node, reader)
+        statements = StatementPages(node, reader, self.history)
         activity = ActivityPages(node, log)
         self._pages: dict[str, Callable[[Query], Awaitable[object]]] = {
-            "overview": Overview(node, metrics).page,
+            "overview": Overview(node, metrics, self.history).page,
             "tables": data.tables,
             "ranges": data.ranges,
             "statements": statements.statements,

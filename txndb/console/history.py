@@ -1,10 +1,13 @@
-"""Keeps the last hour of each node's metrics in memory, for the console's charts.
+"""Keeps a week of each node's metrics and statement statistics for the console, more coarsely for older times.
 
 Every node samples its metrics at each multiple of five seconds on its clock, so that the samples of different nodes
 cover the same interval and can be added. It also sends each sample to two other nodes. Its history therefore outlasts
 its process, and the cluster's totals for the past do not shrink when it dies.
 
 A sample holds a histogram of statement durations rather than percentiles, because only histograms can be added.
+
+Statement statistics stay on their node. They are collected once a minute, and the changed pages of all rings
+(`txndb.console.rings`) are then saved, if the node has a data directory.
 """
 
 from __future__ import annotations
@@ -14,25 +17,36 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from itertools import accumulate, groupby, zip_longest
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from txndb.cluster.machines import machine_of_member
 from txndb.cluster.node import Node
 from txndb.console.peers import reachable
+from txndb.console.rings import Files, Layout, Ring, RingSaver
 from txndb.primitives.ids import NodeId
 from txndb.sql.session.shared.statement_stats import BOUNDS_US
+from txndb.sql.session.shared.statement_usage import Workload
 from txndb.txn.gather import gather
 
 Metrics = Callable[[], dict[str, float]]
 SAMPLE_US: Final = 5_000_000
-SAMPLES_MAX: Final = 3_660_000_000 // SAMPLE_US
-"""The number of samples kept per node.
-
-They cover an hour plus a minute, because a one-hour chart ends at the last complete interval, a little before the
-present.
+_MINUTE_US: Final = 60_000_000
+_HOUR_US: Final = 60 * _MINUTE_US
+SAMPLE_LAYOUTS: Final = {
+    SAMPLE_US: Layout(5 * _MINUTE_US, 14),
+    5 * _MINUTE_US: Layout(5 * _HOUR_US, 6),
+    _HOUR_US: Layout(60 * _HOUR_US, 4),
+}
+"""The rings of samples, by the interval of one sample. Besides their newest pages, they cover a little more than an
+hour, a day and a week, because a chart ends at the last complete interval.
 """
+WORKLOAD_LAYOUTS: Final = (Layout(5 * _MINUTE_US, 26), Layout(_HOUR_US, 50), Layout(6 * _HOUR_US, 30))
+"""The rings of statement statistics, which cover two hours, two days and a week. A page is one `Workload`."""
+_STATEMENTS_PER_PAGE_MAX: Final = 500
+_STATEMENTS_PER_ANSWER_MAX: Final = 1000
+_SAVE_EVERY_US: Final = _MINUTE_US
 COPIES: Final = 2
 _GRACE_US: Final = 1_000_000
 """A chart leaves out an interval that ended less than this long ago, as some nodes may not have sampled it yet."""
@@ -63,6 +77,33 @@ class Sample(msgspec.Struct, frozen=True, array_like=True, gc=False):
     memory_bytes: float
     connections: float
     leases: float
+
+
+class _SamplePage(msgspec.Struct):
+    """The samples of a period, by node and by the end of their intervals."""
+
+    samples: dict[NodeId, dict[int, Sample]] = {}
+
+
+class Period(NamedTuple):
+    """The time [start_us, end_us) in the ring of statement statistics whose pages cover `page_us`."""
+
+    start_us: int
+    end_us: int
+    page_us: int
+
+    @staticmethod
+    def covering(start_us: int, end_us: int, now_us: int) -> Period:
+        """Widen a time to whole pages of the finest ring that reaches back far enough."""
+        reaching = (
+            layout for layout in WORKLOAD_LAYOUTS if start_us >= now_us - (layout.slots - 1) * layout.page_us
+        )
+        page_us = next(reaching, WORKLOAD_LAYOUTS[-1]).page_us
+        return Period(start_us // page_us * page_us, _round_up(end_us, page_us), page_us)
+
+
+def _round_up(at_us: int, step_us: int) -> int:
+    return -(-at_us // step_us) * step_us
 
 
 class Window(NamedTuple):
@@ -100,21 +141,19 @@ def percentile_us(histogram: Sequence[int], share: float) -> float | None:
     return high - (high - low) * (sums[bucket] - rank) / histogram[bucket]
 
 
-def resample(samples: Iterable[Sample], window: Window) -> list[Sample]:
-    """Downsample one node's metrics to at most one sample per chart interval of `window`.
+def _combine(samples: Iterable[Sample], end_us: int) -> Sample:
+    """Combine consecutive samples of one node. Counters and histograms are summed, and gauges take their last value."""
+    _, seconds, durations, *columns = zip(*map(msgspec.structs.astuple, samples), strict=True)
+    counters = columns[: len(_COUNTERS)]
+    gauges = columns[len(_COUNTERS) :]
+    values = (*map(sum, counters), *(column[-1] for column in gauges))
+    return Sample(end_us, sum(seconds), add_histograms(durations), *values)
 
-    Counters and histograms are summed, and gauges take their last value.
-    """
-    found = []
-    ends_us = window.ends_us
-    for end_us, group in groupby(samples, lambda one: -(-one.end_us // window.step_us) * window.step_us):
-        if end_us in ends_us:
-            _, seconds, durations, *columns = zip(*map(msgspec.structs.astuple, group), strict=True)
-            counters = columns[: len(_COUNTERS)]
-            gauges = columns[len(_COUNTERS) :]
-            values = (*map(sum, counters), *(column[-1] for column in gauges))
-            found.append(Sample(end_us, sum(seconds), add_histograms(durations), *values))
-    return found
+
+def resample(samples: Iterable[Sample], window: Window) -> list[Sample]:
+    """Downsample one node's metrics to at most one sample per chart interval of `window`."""
+    groups = groupby(samples, lambda sample: _round_up(sample.end_us, window.step_us))
+    return [_combine(group, end_us) for end_us, group in groups if end_us in window.ends_us]
 
 
 def _latency_totals(metrics: dict[str, float]) -> tuple[float, float]:
@@ -122,14 +161,31 @@ def _latency_totals(metrics: dict[str, float]) -> tuple[float, float]:
 
 
 class History:
-    """Samples this node's metrics every five seconds, and stores them with the samples that other nodes send as
-    backups.
+    """Samples this node's metrics and statements, and stores them with the samples that other nodes send as backups.
+
+    Without `files`, the history lasts only as long as the process.
     """
 
-    def __init__(self, node: Node, metrics: Metrics) -> None:
+    def __init__(self, node: Node, metrics: Metrics, files: Files | None) -> None:
         self._node = node
         self._metrics = metrics
-        self._samples: dict[NodeId, deque[Sample]] = {}
+        self._statements = node.sql.services.statements
+        self._sample_rings = {
+            step_us: Ring(f"charts-{step_us // 10**6}s", layout, _SamplePage, self._drop_copy)
+            for step_us, layout in SAMPLE_LAYOUTS.items()
+        }
+        self._workload_rings = {
+            layout.page_us: Ring(
+                f"statements-{layout.page_us // 10**6}s",
+                layout,
+                Workload,
+                lambda page: page.trim(len(page) * 2 // 3),
+            )
+            for layout in WORKLOAD_LAYOUTS
+        }
+        rings: list[Ring[Any]] = [*self._sample_rings.values(), *self._workload_rings.values()]
+        self._saver = None if files is None else RingSaver(rings, files, self._statements.log)
+        self._loaded = asyncio.Event()
         self._latency_totals: deque[tuple[float, float]] = deque([(0.0, 0.0)], maxlen=_RECENT_SAMPLES)
         """The seconds spent in statements, and in commit wait, as of each of the last minute's samples."""
         node.member_calls.answer(_KEEP, tuple[NodeId, Sample], self._keep)
@@ -137,11 +193,53 @@ class History:
 
     async def read(self, window: Window) -> dict[NodeId, list[Sample]]:
         """Return the kept samples of each node, combined into the steps of the window."""
-        found = {}
-        for node, samples in list(self._samples.items()):
-            found[node] = resample(samples, window)
+        step_us = max(
+            (step_us for step_us in SAMPLE_LAYOUTS if window.step_us % step_us == 0), default=SAMPLE_US
+        )
+        by_node: dict[NodeId, list[Sample]] = {}
+        for page in self._sample_rings[step_us].pages(
+            window.end_us - window.steps * window.step_us, window.end_us
+        ):
+            for node, samples in page.samples.items():
+                by_node.setdefault(node, []).extend(samples[end_us] for end_us in sorted(samples))
             await asyncio.sleep(0)
-        return found
+        for node, node_samples in by_node.items():
+            by_node[node] = resample(node_samples, window)
+            await asyncio.sleep(0)
+        return by_node
+
+    async def read_workload(self, period: Period, search: str) -> Workload:
+        """Return this node's lock waits in a period, and its statements whose texts contain `search` in any case."""
+        await self._loaded.wait()
+        self._collect_statements(self._node.env.time.wall_us())
+        search = search.casefold()
+        total = Workload()
+        ring = self._workload_rings.get(period.page_us)
+        for page in () if ring is None else ring.pages(period.start_us, period.end_us):
+            matching = {
+                key: usage for key, usage in page.usages.items() if search in usage.key.text.casefold()
+            }
+            total.add(Workload(matching, page.lock_waits_us, page.omitted_calls))
+            total.trim(_STATEMENTS_PER_ANSWER_MAX)
+            await asyncio.sleep(0)
+        return total
+
+    async def save(self) -> None:
+        """Save everything up to the present, because the node is about to stop."""
+        if self._saver is not None and self._loaded.is_set():
+            self._collect_statements(self._node.env.time.wall_us())
+            await self._saver.save()
+
+    def _collect_statements(self, at_us: int) -> None:
+        if workload := self._statements.take_workload():
+            for ring in self._workload_rings.values():
+                page = ring.page_to_change(at_us)
+                page.add(workload)
+                page.trim(_STATEMENTS_PER_PAGE_MAX)
+
+    def _drop_copy(self, page: _SamplePage) -> None:
+        """Shrink a page by the samples of one node, which is this node only if no other is left."""
+        del page.samples[max(page.samples, key=lambda node: (node != self._node.node, node))]
 
     def commit_wait_share(self, metrics: dict[str, float]) -> float | None:
         """Return the share of commit wait in the last minute's statement latency, or None without statements."""
@@ -152,7 +250,13 @@ class History:
         return min(1.0, (waited_s - earlier_waited_s) / (statement_s - earlier_statement_s))
 
     async def _keep(self, news: tuple[NodeId, Sample]) -> bool:
-        self._samples.setdefault(news[0], deque(maxlen=SAMPLES_MAX)).append(news[1])
+        node, sample = news
+        if not self._loaded.is_set() or abs(sample.end_us - self._node.env.time.wall_us()) > _MINUTE_US:
+            return False  # A sample from a wrong clock would replace a page of another time.
+        for step_us, ring in self._sample_rings.items():
+            end_us = _round_up(sample.end_us, step_us)
+            samples = ring.page_to_change(end_us - 1).samples.setdefault(node, {})
+            samples[end_us] = _combine((samples[end_us], sample) if end_us in samples else (sample,), end_us)
         return True
 
     def _totals(self) -> tuple[int, list[int], dict[str, float]]:
@@ -163,6 +267,10 @@ class History:
         node = self._node
         wall_us = self._node.env.time.wall_us
         began_us, histogram, metrics = self._totals()
+        if self._saver is not None:
+            await self._saver.load()
+        self._loaded.set()
+        saved_us = wall_us()
         while True:
             # The wait is at least a second, as a timer may fire early, and rates over an instant mean little.
             await asyncio.sleep(1 + (-wall_us() - 1_000_000) % SAMPLE_US / 1e6)
@@ -179,8 +287,11 @@ class History:
                 *(float(metrics.get(name, 0) - before[2].get(name, 0)) for name in _COUNTERS),
                 *(float(metrics.get(name, 0)) for name in _GAUGES),
             )
-            oldest_us = sample.end_us - SAMPLES_MAX * SAMPLE_US
-            self._samples = {one: kept for one, kept in self._samples.items() if kept[-1].end_us > oldest_us}
+            if sample.end_us // _SAVE_EVERY_US != saved_us // _SAVE_EVERY_US:
+                saved_us = sample.end_us
+                self._collect_statements(sample.end_us - 1)
+                if self._saver is not None and not self._saver.is_saving:
+                    node.spawn(self._saver.save(), "saving of the console history")
             keepers = (node.node, *self._copy_holders())
             await gather([node.member_calls.ask(one, _KEEP, (node.node, sample), bool) for one in keepers])
 

@@ -1,16 +1,23 @@
-"""The page of jobs: backups, restores and concurrent index builds, both active and finished."""
+"""The page of jobs: backup schedules, the jobs of pg_cron, and backups, restores and concurrent index builds."""
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
 from txndb.cluster.node import Node
 from txndb.console.background import BackgroundRead
 from txndb.console.markup import Html, progress_bar, state, table, tag
 from txndb.console.query import ROWS, Query
-from txndb.console.units import duration, size, utc
+from txndb.console.units import age, duration, size, utc
 from txndb.releases.versions import Since
+from txndb.sql.cron_scheduler import read_summaries
 from txndb.sql.jobs.records import FINISHED_KEPT_US, JobRecord, Status, read_jobs
+from txndb.sql.jobs.schedule_health import ScheduleHealth, ScheduleState
+from txndb.sql.jobs.schedules import read_schedules
+from txndb.sql.session.shared.redaction import for_log
+from txndb.sql.workers.cron_tables import JobSummary
+from txndb.txn.gather import gather
 
 _STALE_US: Final = 5_000_000
 _DAY_US: Final = 24 * 3600 * 1_000_000
@@ -20,6 +27,12 @@ _COLORS: Final = {
     Status.SUCCEEDED: "good",
     Status.FAILED: "bad",
 }
+_SCHEDULE_COLORS: Final = {
+    ScheduleState.ACTIVE: "good",
+    ScheduleState.PAUSED: "warning",
+    ScheduleState.FAILING: "bad",
+}
+_COMMAND_CHARS_MAX: Final = 300
 _NONE_ACTIVE: Final = "No backup, restore or index build is running."
 
 
@@ -29,17 +42,49 @@ class JobsPage:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._jobs: list[JobRecord] = []
+        self._schedules: list[ScheduleHealth] = []
+        self._cron_jobs: list[tuple[str, JobSummary]] = []
+        self._cron_read_us = 0
+        self._cron_reading = BackgroundRead(node, self._read_cron_jobs)
         self._read_us = 0
         self._reading = BackgroundRead(node, self._read)
 
     async def _read(self) -> None:
         wall_us = self._node.env.time.wall_us
-        self._jobs, self._read_us = await read_jobs(self._node.snapshot(), wall_us()), wall_us()
+        snapshot = self._node.snapshot()
+        monitor = self._node.sql.services.jobs.schedules
+        self._schedules = await monitor.refresh(snapshot, await read_schedules(snapshot))
+        self._jobs, self._read_us = await read_jobs(snapshot, wall_us()), wall_us()
+
+    async def _read_cron_jobs(self) -> None:
+        self._cron_jobs = await read_summaries(self._node.sql.services, ROWS)
+        self._cron_read_us = self._node.env.time.wall_us()
+
+    def _schedule_table(self) -> Html:
+        now_us = self._node.env.time.wall_us()
+        schedules = sorted(self._schedules, key=lambda health: -health.age_us(now_us))
+        return table(
+            "Backup schedules",
+            ("schedule", "state", "last success", "*command", "recurrence", "next run (UTC)"),
+            [_schedule_row(health, now_us) for health in schedules],
+            "No backup is scheduled.",
+        )
+
+    def _cron_table(self) -> Html:
+        if not self._cron_jobs:
+            return Html()
+        is_stale = self._node.env.time.wall_us() - self._cron_read_us > _STALE_US
+        return table(
+            f"The first {ROWS} jobs of pg_cron" if len(self._cron_jobs) == ROWS else "Jobs of pg_cron",
+            (">job", "name", "last outcome", "*command", "schedule", "database", "user", "last run (UTC)"),
+            [_cron_row(database, job) for database, job in self._cron_jobs],
+            note=f"These jobs were last read at {utc(self._cron_read_us)} UTC." if is_stale else "",
+        )
 
     async def page(self, query: Query) -> object:
         if self._node.version_in_use < Since.JOBS:
             return await self._running_in_sessions()
-        await self._reading.refresh()
+        await gather([self._reading.refresh(), self._cron_reading.refresh()])
         if not self._read_us:
             return tag("p", "The job records cannot be read at the moment.", class_="notice")
         is_stale = self._node.env.time.wall_us() - self._read_us > _STALE_US
@@ -50,6 +95,8 @@ class JobsPage:
         heads = ">job", "*description", "status", "user"
         return (
             notice if is_stale else "",
+            self._schedule_table(),
+            self._cron_table(),
             table("Active", (*heads, "progress", ">node", ">age"), active[:ROWS], _NONE_ACTIVE),
             table(
                 f"Finished ({len(finished):,})",
@@ -74,6 +121,38 @@ class JobsPage:
             elif one.progress is not None:
                 rows.append((*started, one.progress.phase, f"{one.progress.rows_done:,} rows"))
         return table("Active", (">pid", "*statement", ">age", "phase", ">done"), rows, _NONE_ACTIVE)
+
+
+def _schedule_row(health: ScheduleHealth, now_us: int) -> tuple[object, ...]:
+    schedule = health.schedule
+    age_us = health.age_us(now_us)
+    error = health.last_ended.error if health.last_ended else None
+    return (
+        schedule.label,
+        state(health.state.value, _SCHEDULE_COLORS[health.state]),
+        tag("span", "never", class_="bad") if math.isinf(age_us) else f"{age(age_us)} ago",
+        (
+            tag("code", schedule.command),
+            tag("div", f"{error.code}: {error.message}", class_="bad") if error else "",
+        ),
+        schedule.recurrence,
+        "–" if schedule.is_paused else utc(schedule.next_run_us),
+    )
+
+
+def _cron_row(database: str, job: JobSummary) -> tuple[object, ...]:
+    has_failed = job.status == "failed"
+    command = for_log(job.command[:_COMMAND_CHARS_MAX]) + "…" * (len(job.command) > _COMMAND_CHARS_MAX)
+    return (
+        job.id,
+        job.name or "–",
+        state(job.status, "bad" if has_failed else "good") if job.status else "–",
+        (tag("code", command), tag("div", job.message or "", class_="bad") if has_failed else ""),
+        (job.schedule, "" if job.is_active else (" ", state("inactive", "warning"))),
+        database,
+        job.username,
+        "–" if job.started_us is None else utc(job.started_us),
+    )
 
 
 def _identity(job: JobRecord, detail: object) -> tuple[object, ...]:

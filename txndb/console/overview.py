@@ -1,4 +1,4 @@
-"""The overview: the state of the cluster and of each node, and charts of the last hour."""
+"""The overview: the state of the cluster and of each node, and charts of up to a week."""
 
 from __future__ import annotations
 
@@ -21,7 +21,14 @@ from txndb.console.units import BYTES, MICROSECONDS, Units, age, counted, durati
 from txndb.primitives.ids import NodeId
 
 _REPORT: Final = "console overview"
-_WINDOWS: Final = {"5m": ("5 min", 300, 5), "15m": ("15 min", 900, 10), "1h": ("1 hour", 3600, 30)}
+_WINDOWS: Final = {
+    "5m": ("5 min", 300, 5),
+    "15m": ("15 min", 900, 10),
+    "1h": ("1 hour", 3600, 30),
+    "6h": ("6 hours", 6 * 3600, 300),
+    "1d": ("1 day", 24 * 3600, 600),
+    "7d": ("1 week", 7 * 24 * 3600, 3600),
+}
 """The chart windows, each as (label, length in seconds, step in seconds)."""
 _VIEWS: Final = {"cluster": "Cluster", "node": "By node"}
 _STATES: Final = {
@@ -104,10 +111,10 @@ _OTHER_FIGURES: Final = (
 class Overview:
     """Renders the console's overview page, and reports this node's state and metrics when another node renders it."""
 
-    def __init__(self, node: Node, metrics: Metrics) -> None:
+    def __init__(self, node: Node, metrics: Metrics, history: History) -> None:
         self._node = node
         self._metrics = metrics
-        self._history = History(node, metrics)
+        self._history = history
         self._started_us = node.env.time.monotonic_us()
         node.member_calls.answer(_REPORT, Window, self._report)
 
@@ -140,10 +147,11 @@ class Overview:
         views = node.placement.store_pool.views()
         states = {one: self._states(view, reports.by_node.get(one)) for one, view in views.items()}
         limit = f"The {COLORS} nodes with the highest values. " if by_node and len(history) > COLORS else ""
+        step = f"{step_s} s" if step_s < 60 else f"{step_s // 60} min"
         controls = (
             query.switch("by", _VIEWS, "lines"),
             query.switch("window", {key: window[0] for key, window in _WINDOWS.items()}, "time"),
-            tag("span", f"{limit}One point every {step_s} s. Times are UTC.", class_="quiet"),
+            tag("span", f"{limit}One point every {step}. Times are UTC.", class_="quiet"),
         )
         return (
             tag("div", self._tiles(states, reports), class_="tiles"),

@@ -10,6 +10,7 @@ from txndb.console.markup import Html, tag
 
 T = TypeVar("T")
 ROWS: Final = 100
+_TEXT_CHARS_MAX: Final = 200
 
 
 class Query:
@@ -21,6 +22,27 @@ class Query:
     def number(self, name: str, default: int = 0) -> int:
         text = self._values.get(name, "")[:15]
         return int(text) if text.isdecimal() else default
+
+    def text(self, name: str) -> str:
+        return self._values.get(name, "").strip()[:_TEXT_CHARS_MAX]
+
+    def search_form(self, hint: str) -> Html:
+        """Build a form that sets the option "search", and keeps the other options except for the page."""
+        kept = [
+            tag("input", type="hidden", name=name, value=value)
+            for name, value in self._values.items()
+            if name not in ("page", "search")
+        ]
+        field = tag(
+            "input",
+            type="search",
+            id="search",
+            name="search",
+            value=self.text("search"),
+            placeholder=hint,
+            aria_label=hint,
+        )
+        return tag("form", field, kept, tag("button", "Search"), role="search")
 
     def choice(self, name: str, choices: Collection[str]) -> str:
         """Return the option's value if it is one of `choices`, or else the first of them."""

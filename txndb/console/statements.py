@@ -3,45 +3,61 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from hashlib import sha256
-from typing import Final
-
-import msgspec
+from typing import Final, NamedTuple
 
 from txndb.cluster.node import Node
+from txndb.console import compat
 from txndb.console.catalog import CatalogReader, name_of
+from txndb.console.history import History, Period
 from txndb.console.markup import Html, share_bar, table, tag
-from txndb.console.peers import ask_all
+from txndb.console.peers import Answers, ask_all
 from txndb.console.query import Query
-from txndb.console.units import duration
+from txndb.console.units import counted, duration, utc
 from txndb.console.waterfall import SPANS_SHOWN, trace_drawing
 from txndb.primitives.ids import NodeId
-from txndb.sql.catalog.activity import StatementCounts, StatementKey
+from txndb.releases.versions import Since
+from txndb.sql.catalog.activity import StatementKey
 from txndb.sql.explain.describe import PlanDescriber
 from txndb.sql.explain.formats import Style, plan_lines
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.shared.redaction import for_log
 from txndb.sql.session.shared.statement_stats import TRACES_MAX
+from txndb.sql.session.shared.statement_usage import Usage, Workload
 from txndb.sql.types import DEFAULT_CONTEXT
 from txndb.txn.gather import gather
 from txndb.txn.tracing import StatementTrace
 
-_COUNTS: Final = "console statements"
+_WORKLOAD: Final = "console workload"
 _PLANS: Final = "console plans"
 _TRACES: Final = "console traces"
 _STATEMENTS_PER_PAGE: Final = 25
 _TRACES_PER_PAGE: Final = 3
 _UNFOLDED_CHARACTERS_MAX: Final = 100
+_WEEK_US: Final = 7 * 24 * 3600 * 10**6
+_WINDOWS: Final = {
+    "1h": ("1 hour", 3600),
+    "6h": ("6 hours", 6 * 3600),
+    "1d": ("1 day", 24 * 3600),
+    "7d": ("1 week", 7 * 24 * 3600),
+}
+"""The time windows, each as (label, length in seconds)."""
+_MINUTES: Final = "%Y-%m-%d %H:%M"
+_NOTE: Final = (
+    "Statements are timed until their first rows. Work is the total time less the waits for locks. Ranges are the mean "
+    "of those in which a statement committed writes. Open a statement to see its whole text and its plan."
+)
+_NOT_UPGRADED: Final = (
+    "Until the cluster is upgraded, this covers each node's uptime, and lock waits count as work."
+)
 
 
-class _Entry(msgspec.Struct, frozen=True, array_like=True):
-    """The statistics of a statement of one role on one node."""
+class _Report(NamedTuple):
+    """A node's workload, and the ids of the statements of which it has a plan."""
 
-    key: StatementKey
-    succeeded: StatementCounts
-    failed: StatementCounts
-    has_plan: bool
+    workload: Workload
+    planned_ids: list[int]
 
 
 class _Statement:
@@ -49,27 +65,78 @@ class _Statement:
 
     def __init__(self, key: StatementKey) -> None:
         self.key = key
-        self.counts = StatementCounts()
-        self.failures = 0
+        self.usage = Usage(key)
+        self.measured_wait_us = 0
         self.plans: list[tuple[int, NodeId, StatementKey]] = []
         """(call count, node, statement key) for each node and role that has a plan of the statement."""
 
-    def add(self, node: NodeId, entry: _Entry) -> None:
-        self.counts.add(entry.succeeded)
-        self.counts.add(entry.failed)
-        self.failures += entry.failed.calls
-        if entry.has_plan:
-            self.plans.append((entry.succeeded.calls, node, entry.key))
+    @property
+    def lock_wait_us(self) -> int:
+        """The time spent waiting for locks. Waits in several ranges can overlap, so their sum may be too high."""
+        return min(self.measured_wait_us, self.usage.total_us)
+
+    @property
+    def work_us(self) -> int:
+        return self.usage.total_us - self.lock_wait_us
+
+    @property
+    def mean_us(self) -> float:
+        return self.usage.total_us / (self.usage.calls or 1)
 
 
 _ORDERS: Final[dict[str, Callable[[_Statement], float]]] = {
-    "total time": lambda one: one.counts.total_us,
-    "calls": lambda one: one.counts.calls,
-    "failed": lambda one: one.failures,
-    "rows": lambda one: one.counts.rows,
-    "mean": lambda one: one.counts.total_us / one.counts.calls,
-    "longest": lambda one: one.counts.longest_us,
+    "work": lambda one: one.work_us,
+    "lock wait": lambda one: one.lock_wait_us,
+    "total time": lambda one: one.usage.total_us,
+    "calls": lambda one: one.usage.calls,
+    "failed": lambda one: one.usage.failures,
+    "rows": lambda one: one.usage.rows,
+    "mean": lambda one: one.mean_us,
+    "longest": lambda one: one.usage.longest_us,
 }
+
+
+async def _merge(reports: Mapping[NodeId, _Report]) -> list[_Statement]:
+    """Add up the executions on all nodes, and then the lock waits that any node has measured for them."""
+    merged: dict[StatementKey, _Statement] = {}
+    by_id: dict[int, _Statement] = {}
+    for node, (workload, planned_ids) in reports.items():
+        planned = set(planned_ids)
+        for statement_id, usage in workload.usages.items():
+            key = usage.key._replace(role_id=0)
+            statement = by_id[statement_id] = merged.setdefault(key, _Statement(key))
+            statement.usage = statement.usage.plus(usage)
+            if statement_id in planned:
+                statement.plans.append((usage.calls - usage.failures, node, usage.key))
+        await asyncio.sleep(0)
+    for workload, _ in reports.values():
+        for statement_id, wait_us in workload.lock_waits_us.items():
+            if statement_id in by_id:
+                by_id[statement_id].measured_wait_us += wait_us
+    return list(merged.values())
+
+
+def _choose_period(query: Query, now_us: int) -> tuple[Period, object]:
+    """Return the period that the options "window" and "until" select, and the controls that change it."""
+    length_us = _WINDOWS[query.choice("window", _WINDOWS)][1] * 10**6
+    until_us = query.number("until") * 10**6
+    is_present = not now_us - 2 * _WEEK_US < until_us < now_us
+    end_us = now_us + 1 if is_present else until_us
+    period = Period.covering(end_us - length_us, end_us, now_us)
+    links = []
+    if period.start_us > now_us - _WEEK_US:
+        links.append(query.link("Earlier", "until", period.start_us // 10**6))
+    if not is_present:
+        links += [
+            query.link("Later", "until", (period.end_us + length_us) // 10**6),
+            query.link("Now", "until", 0),
+        ]
+    end = "now" if period.end_us > now_us else utc(period.end_us, _MINUTES)
+    return period, (
+        query.switch("window", {key: label for key, (label, _) in _WINDOWS.items()}, "time"),
+        links,
+        tag("span", f"From {utc(period.start_us, _MINUTES)} to {end}. Times are UTC.", class_="quiet"),
+    )
 
 
 def _plan_text(plan: Plan) -> str:
@@ -82,19 +149,36 @@ def _plan_text(plan: Plan) -> str:
 class StatementPages:
     """Renders the statement pages, and serves this node's statistics, plans and traces to other nodes."""
 
-    def __init__(self, node: Node, reader: CatalogReader) -> None:
+    def __init__(self, node: Node, reader: CatalogReader, history: History) -> None:
         self._node = node
         self._reader = reader
+        self._history = history
         self._statements = node.sql.services.statements
-        node.member_calls.answer(_COUNTS, bool, self._on_counts)
+        node.contention.on_wait_end = self._statements.count_lock_wait
+        node.member_calls.answer(compat.COUNTS, bool, self._on_counts)
+        node.member_calls.answer(_WORKLOAD, tuple[Period, str], self._on_workload)
         node.member_calls.answer(_PLANS, list[StatementKey], self._on_plans)
         node.member_calls.answer(_TRACES, bool, self._on_traces)
 
-    async def _on_counts(self, _: bool) -> list[_Entry]:
-        counted = self._statements.by_key.items()
-        return [
-            _Entry(key, one.succeeded, one.failed, one.plan is not None) for key, one in counted if one.calls
-        ]
+    async def _on_counts(self, _: bool) -> list[compat.Entry]:
+        return compat.entries_of(self._statements)
+
+    async def _on_workload(self, question: tuple[Period, str]) -> _Report:
+        workload = await self._history.read_workload(*question)
+        counted_stats = self._statements.by_key.values()
+        return _Report(workload, [stats.statement_id for stats in counted_stats if stats.plan is not None])
+
+    async def _reports(self, query: Query) -> tuple[Answers[_Report], object]:
+        """Ask all nodes for the chosen statements. Also return the controls that choose the time."""
+        search = query.text("search")
+        if self._node.version_in_use < Since.STATEMENT_HISTORY:
+            old = await ask_all(self._node, compat.COUNTS, True, list[compat.Entry])
+            reports = {
+                node: _Report(*compat.workload_of(entries, search)) for node, entries in old.by_node.items()
+            }
+            return Answers(reports, old.silent, old.older), tag("span", _NOT_UPGRADED, class_="quiet")
+        period, controls = _choose_period(query, self._node.env.time.wall_us())
+        return await ask_all(self._node, _WORKLOAD, (period, search), _Report), controls
 
     async def _on_plans(self, keys: list[StatementKey]) -> list[str]:
         texts = []
@@ -126,48 +210,46 @@ class StatementPages:
 
     async def statements(self, query: Query) -> object:
         catalog = await self._reader.catalog()
-        answers = await ask_all(self._node, _COUNTS, True, list[_Entry])
-        merged: dict[StatementKey, _Statement] = {}
-        for node, entries in answers.by_node.items():
-            for entry in entries:
-                key = entry.key._replace(role_id=0)
-                merged.setdefault(key, _Statement(key)).add(node, entry)
-            await asyncio.sleep(0)
-        ordered = sorted(merged.values(), key=_ORDERS[query.choice("sort", _ORDERS)], reverse=True)
+        answers, time_controls = await self._reports(query)
+        ordered = sorted(
+            await _merge(answers.by_node), key=_ORDERS[query.choice("sort", _ORDERS)], reverse=True
+        )
         shown, pages = query.paginate(ordered, _STATEMENTS_PER_PAGE)
         plans = await self._plans(shown)
-        total_us = sum(one.counts.total_us for one in ordered)
+        work_us = sum(one.work_us for one in ordered)
         rows = [
             (
                 _with_plan(one.key, plans.get(one.key)),
-                *(f"{number:,}" for number in (one.counts.calls, one.failures, one.counts.rows)),
-                f"{one.counts.ranges / one.counts.commits:.1f}" if one.counts.commits else "–",
-                *map(duration, (_ORDERS["mean"](one), one.counts.longest_us, one.counts.total_us)),
-                share_bar(one.counts.total_us / (total_us or 1), "small"),
+                *(f"{number:,}" for number in (one.usage.calls, one.usage.failures, one.usage.rows)),
+                f"{one.usage.ranges / one.usage.commits:.1f}" if one.usage.commits else "–",
+                *map(duration, (one.mean_us, one.usage.longest_us, one.usage.total_us)),
+                duration(one.lock_wait_us) if one.lock_wait_us else "–",
+                duration(one.work_us),
+                share_bar(one.work_us / (work_us or 1), "small"),
                 name_of(catalog, one.key.database_id),
             )
             for one in shown
         ]
-        heads = (
-            "*statement",
-            ">calls",
-            ">failed",
-            ">rows",
-            ">ranges",
-            ">mean",
-            ">longest",
-            ">total time",
-            "",
-            "database",
+        counts = ">calls", ">failed", ">rows", ">ranges"
+        times = ">mean", ">longest", ">total time", ">lock wait", ">work"
+        omitted_calls = sum(workload.omitted_calls for workload, _ in answers.by_node.values())
+        omitted = f"The history had no room for {counted(omitted_calls, 'call')} of the quickest and rarest statements."
+        return (
+            tag("div", query.search_form("Text of a statement"), time_controls, class_="controls"),
+            answers.notice("statements"),
+            table(
+                f"Statements of all nodes ({len(ordered):,})",
+                ("*statement", *counts, *times, "", "database"),
+                rows,
+                "No statement matches the search."
+                if query.text("search")
+                else "No statement has run in this time.",
+                note=_NOTE,
+                links=query.sort_links(_ORDERS),
+            ),
+            tag("p", omitted, class_="quiet") if omitted_calls else "",
+            pages,
         )
-        note = (
-            "Since each node started, timed until the first rows. Ranges are the mean of those in which a statement "
-            "committed writes. Open a statement to see its whole text and its plan."
-        )
-        title = f"Statements of all nodes ({len(ordered):,})"
-        links = query.sort_links(_ORDERS)
-        listing = table(title, heads, rows, "No statement has run yet.", note=note, links=links)
-        return answers.notice("statements"), listing, pages
 
     async def traces(self, query: Query) -> object:
         answers = await ask_all(self._node, _TRACES, True, list[tuple[StatementTrace, int]])

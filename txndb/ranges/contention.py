@@ -6,7 +6,7 @@ statement is not known. Nothing here affects which locks are granted.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
@@ -89,6 +89,7 @@ class ContentionLog:
         """The conflict that occurred longest ago comes first."""
         self.wait_durations = Histogram()
         """The durations of all waits that have ended since the node started."""
+        self.on_wait_end: Callable[[int, int], None] = lambda statement_id, wait_us: None
 
     def begin_wait(self, conflict: Conflict) -> int:
         """Count a wait, and return its start for `end_wait`."""
@@ -98,6 +99,7 @@ class ContentionLog:
     def end_wait(self, conflict: Conflict, start_us: int) -> None:
         wait_us = self._time.monotonic_us() - start_us
         self.wait_durations.observe(wait_us)
+        self.on_wait_end(conflict.waiting_statement_id, wait_us)
         counts = self._renew(conflict)
         counts.wait_us += wait_us
         counts.longest_wait_us = max(counts.longest_wait_us, wait_us)

@@ -290,3 +290,5 @@ class Since:
     """A foreign key to a partitioned table locks existence keys only in the partition (rule K15)."""
     CRON: Final = 22
     """The extension pg_cron, with the members in its descriptor and the job records of its runs (rules J12 to J15)."""
+    STATEMENT_HISTORY: Final = 22
+    """Consoles ask each other for the statement statistics and lock waits of a period."""

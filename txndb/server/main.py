@@ -30,6 +30,7 @@ import socket
 import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -60,6 +61,7 @@ from txndb.server.timesource import make_time_source
 
 if TYPE_CHECKING:
     from txndb.cluster.node import Node
+    from txndb.console.console import Console
     from txndb.server.access.authenticator import Authenticator
     from txndb.server.access.setup import Access
     from txndb.server.http import HttpServer
@@ -77,6 +79,8 @@ A busy loop releases the GIL only during socket calls, and takes it back before 
 release also restarts the waiter's switch interval, so the thread can starve for many loop iterations. Even a very short
 sleep prevents that.
 """
+HISTORY_SAVE_S: Final = 2.0
+"""How long a stopping node waits for its disk to take the console's history."""
 DECOMMISSION_GRACE_S: Final = 1.0
 EXPLAIN_START_EVERY_S: Final = 5.0
 """How often a node that is not ready yet looks whether it has a new reason to log."""
@@ -163,6 +167,7 @@ class NodeProcess:
         self._pg: PgServer | None = None
         self._http: HttpServer | None = None
         self._advice: asyncio.Task[None] | None = None
+        self._console: Console | None = None
         self._reloader: Reloader | None = None
         self._reloads: set[asyncio.Task[list[str]]] = set()
 
@@ -291,6 +296,9 @@ class NodeProcess:
                     await self._node.sql.notifier.announce_end()
                 if self._parent is not None:
                     await self._parent.wait_for_siblings()
+            if self._console is not None:
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(self._console.history.save(), HISTORY_SAVE_S)
             await self._node.close()
         if self._pg is not None:
             await self._pg.close()
@@ -303,6 +311,7 @@ class NodeProcess:
         if self._data is not None:
             self._data.close()
         self._pg = self._node = self._http = self._transport = self._environment = self._data = None
+        self._console = None
 
     async def _wait_for_clients(self) -> None:
         """Keep serving without range leases, while pools replace their connections to this node (rule Y9)."""
@@ -371,6 +380,7 @@ class NodeProcess:
 
     def _serve_pages(self, node: Node, access: Access, authenticator: Authenticator) -> None:
         from txndb.console.console import Console
+        from txndb.server.disk.history_files import HistoryFiles
         from txndb.server.http import HttpSource, process_metrics
         from txndb.server.siblings import Siblings
 
@@ -388,7 +398,8 @@ class NodeProcess:
         def all_metrics() -> dict[str, float]:
             return {**metrics(), **process_metrics()}
 
-        console = Console(node, LAST_LINES, all_metrics)
+        files = None if self._data is None else HistoryFiles(self._data.history_path)
+        self._console = console = Console(node, LAST_LINES, all_metrics, files)
         source = HttpSource(lambda: self.serving, node.status, metrics, node.health.why_not_serving, console)
         source.has_quorum = lambda: node.health.quorum_error() is None
         source.warnings = node.health.warnings

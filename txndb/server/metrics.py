@@ -78,6 +78,11 @@ BY_SUBJECT: Final = {
         "txndb_consistency_differences_total": "Comparisons that found a difference.",
         "txndb_replicas_quarantined_total": "Replicas on this node that were rebuilt because they differed.",
     },
+    "Backup schedules": {
+        "txndb_backup_schedule_age_seconds": "For each schedule, the time since its last success began, or +Inf.",
+        "txndb_backup_schedule_paused": "1 while a schedule is paused.",
+        "txndb_backup_schedule_failing": "1 if the last run of a schedule that has ended failed or was canceled.",
+    },
     "Logical replication": {
         "txndb_slot_lag_seconds": "For each slot, the age of the oldest change that its consumer may lack.",
         "txndb_slot_retained_seconds": "For each slot, how much history it keeps from garbage collection.",
@@ -116,8 +121,8 @@ BY_SUBJECT: Final = {
     },
 }
 DESCRIPTIONS: Final = {name: text for metrics in BY_SUBJECT.values() for name, text in metrics.items()}
-PER_OBJECT: Final = tuple(BY_SUBJECT["Logical replication"])
-"""The metrics that have a sample for each slot or subscription."""
+PER_OBJECT: Final = (*BY_SUBJECT["Backup schedules"], *BY_SUBJECT["Logical replication"])
+"""The metrics that have a sample for each schedule, slot or subscription."""
 
 
 def metric_type(name: str) -> str:

@@ -3,7 +3,8 @@
 Each node polls the active jobs and the schedules when it starts, when it loses a peer and when a schedule is due. It
 also polls often while any job is running, and otherwise rarely, so that an idle cluster stays quiet. Nodes may race for
 a job: a transaction on the job's record decides which one gets it. Each poll also reads when the last good backup
-began, for the metric of its age, and which databases have pg_cron, each of which gets a `CronScheduler`.
+began and how the schedules' runs have ended, for the metrics, and which databases have pg_cron, each of which gets a
+`CronScheduler`.
 """
 
 from __future__ import annotations
@@ -93,8 +94,10 @@ class JobAdopter:
     async def _poll(self) -> None:
         active: set[int] = set()
         installations: dict[int, int] = {}
+        schedules: list[Schedule] = []
         try:
-            async for page in self._services.kv.snapshot().scan(CRON_INSTALLATIONS, prefix_end(SCHEDULES)):
+            snapshot = self._services.kv.snapshot()
+            async for page in snapshot.scan(CRON_INSTALLATIONS, prefix_end(SCHEDULES)):
                 for key, row in page:
                     if key.startswith(CRON_INSTALLATIONS):
                         installations[id_in_key(key)] = id_in_key(row)
@@ -102,12 +105,15 @@ class JobAdopter:
                         record = decode_job(row)
                         active.add(record.id)
                         self._consider_job(record)
-                    elif (schedule := decode_schedule(row)).last_job_id not in active:
-                        self._consider_schedule(schedule)
+                    else:
+                        schedules.append(schedule := decode_schedule(row))
+                        if schedule.last_job_id not in active:
+                            self._consider_schedule(schedule)
             self._update_cron_schedulers(installations)
             self._unreachable = {job_id: at for job_id, at in self._unreachable.items() if job_id in active}
             backup = await read_last_backup(self._services.kv.snapshot())
             self._services.jobs.last_backup_us = -math.inf if backup is None else backup.created_us
+            await self._services.jobs.schedules.refresh(snapshot, schedules)
         except TxndbError as error:
             log_if_internal(error)
             self._poll_within(self._busy_poll_us)

@@ -11,10 +11,12 @@ import asyncio
 import traceback
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Final
 
+from txndb.encoding.keys import prefix_end
 from txndb.errors import TxndbError, best_effort, ignoring_expected_errors, log_if_internal
-from txndb.sql.catalog.store import CRON_INSTALLATIONS, descriptor_key
+from txndb.sql.catalog.store import CRON_INSTALLATIONS, descriptor_key, id_in_key
 from txndb.sql.jobs.claims import Claim, ClaimLostError
 from txndb.sql.jobs.cron_runs import CHANNEL, CronRun, RunFence, read_running
 from txndb.sql.jobs.records import id_key
@@ -28,6 +30,7 @@ from txndb.sql.workers.cron_tables import (
     PRUNED_EVERY_RUNS,
     CronTables,
     DueJob,
+    JobSummary,
     Outcome,
     with_tables,
 )
@@ -59,6 +62,23 @@ async def end_interrupted_run(services: SqlServices, claim: Claim) -> None:
     async with _scheduler_session(services, run.database_id) as session:
         await cron_job.end_run(session, claim, run, Outcome("failed", INTERRUPTED))
     services.statements.log(f"run {run.run_id} of cron job {run.cron_job_id} has failed with its node")
+
+
+async def read_summaries(services: SqlServices, count: int) -> list[tuple[str, JobSummary]]:
+    """Return the first `count` jobs of all installations, each after the name of its installation's database."""
+    summaries: list[tuple[str, JobSummary]] = []
+
+    async def read(extension_id: int, tables: CronTables) -> list[JobSummary]:
+        return (
+            await tables.summaries(count - len(summaries)) if await tables.is_installed(extension_id) else []
+        )
+
+    pages = services.kv.snapshot().scan(CRON_INSTALLATIONS, prefix_end(CRON_INSTALLATIONS))
+    for key, row in [pair async for page in pages for pair in page]:
+        async with _scheduler_session(services, id_in_key(row)) as session:
+            jobs = await with_tables(session, partial(read, id_in_key(key)), read_only=True)
+            summaries += [(session.context.info.database, job) for job in jobs]
+    return summaries
 
 
 class CronScheduler:

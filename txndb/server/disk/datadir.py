@@ -5,6 +5,7 @@
     engine/     RocksDB, or else a file that names the engine (`txndb.server.disk.engines`)
     sqlite/     SQLite, if that is the engine
     addresses   JSON: the addresses that this node last listened on
+    history/    the console's charts and statement statistics (`txndb.console.rings`)
     processes/  the data of this machine's other node processes (`txndb.server.disk.machinedir`)
 
 The kernel releases the lock however the process ends, so there is never a stale lock to remove. Only the directory's
@@ -39,6 +40,7 @@ _OURS: Final = frozenset(
         RECORD,
         f"{RECORD}.new",
         "columnar",
+        "history",
         PROCESSES,
         _ADDRESSES,
         f"{_ADDRESSES}.new",
@@ -109,6 +111,10 @@ class DataDir:
     def columnar_path(self) -> Path:
         """The directory of the columnar copies, which last only as long as the process."""
         return self.path / "columnar"
+
+    @property
+    def history_path(self) -> Path:
+        return self.path / "history"
 
     @property
     def log_path(self) -> Path:

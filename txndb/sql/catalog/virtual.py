@@ -17,7 +17,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from typing import Any, Final, Literal, NamedTuple, Protocol
 
@@ -286,6 +286,16 @@ class SessionInfo(msgspec.Struct):
     """The services of the running session, or None if this object only serves to bind stored definitions."""
     slots: dict[str, SlotUse] = {}
     """The replication slots that the session has claimed, by name."""
+    lock_wait_us: int = 0
+    """How long the running statement has waited for advisory and metadata locks. Leaseholders time waits for rows."""
+
+    @contextmanager
+    def timing_lock_wait(self) -> Iterator[None]:
+        began_us = self.wall_us()
+        try:
+            yield
+        finally:
+            self.lock_wait_us += max(0, self.wall_us() - began_us)
 
     @property
     def backend(self) -> Backend:

@@ -34,6 +34,7 @@ from txndb.sql.jobs.records import (
     state_key,
     state_span,
 )
+from txndb.sql.jobs.schedule_health import ScheduleMonitor
 from txndb.txn.api import KV, Txn
 from txndb.txn.run import run
 
@@ -76,6 +77,7 @@ class JobRegistry:
         """Whether the node is about to stop."""
         self.last_backup_us = math.nan
         """When the last good backup began. It is minus infinity if there is none, and NaN until that is known."""
+        self.schedules = ScheduleMonitor()
         self.poll_soon: Callable[[], None] = lambda: None
         """A callback that makes the node look soon for jobs to take over and schedules that are due."""
 
@@ -85,6 +87,7 @@ class JobRegistry:
             "txndb_jobs_running": len(self.claims),
             "txndb_jobs_failed_total": self.failed_count,
             "txndb_backup_age_seconds": math.inf if age_us < -CLOCKS_APART_US else age_us / 1e6,
+            **self.schedules.metrics(self.wall_us()),
         }
 
     def is_adoptable(self, record: JobRecord) -> bool:

@@ -16,7 +16,7 @@ Invariants:
 from __future__ import annotations
 
 import enum
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, TypeVar
 
 import msgspec
@@ -198,15 +198,25 @@ def _is_expired(record: JobRecord, now_us: int) -> bool:
     return record.is_finished and record.finished_us < now_us - FINISHED_KEPT_US
 
 
-async def prune_finished(kv: KV, now_us: int) -> None:
+async def prune_finished(kv: KV, now_us: int, read_needed_ids: Callable[[], Awaitable[set[int]]]) -> None:
     """Delete the records of finished jobs that are older than `FINISHED_KEPT_US`, a limited number per call.
 
-    The record of the last good backup stays, so that its age remains known.
+    The record of the last good backup stays, so that its age remains known. So do those that `read_needed_ids` names.
     """
-    oldest = kv.snapshot().scan(FINISHED_JOBS, prefix_end(FINISHED_JOBS), limit=_PRUNED_MAX)
-    keys = [key async for page in oldest for key, row in page if _is_expired(decode_job(row), now_us)]
-    if keys and (backup := await read_last_backup(kv.snapshot())) is not None:
-        keys = [key for key in keys if key != id_key(FINISHED_JOBS, backup.id)]
+    keys: list[bytes] = []
+    needed_ids = None
+    async for page in kv.snapshot().scan(FINISHED_JOBS, prefix_end(FINISHED_JOBS)):
+        expired_ids = [job.id for _, row in page if _is_expired(job := decode_job(row), now_us)]
+        if not expired_ids:
+            break
+        if needed_ids is None:
+            needed_ids = await read_needed_ids()
+            if (backup := await read_last_backup(kv.snapshot())) is not None:
+                needed_ids.add(backup.id)
+        keys += [id_key(FINISHED_JOBS, job_id) for job_id in expired_ids if job_id not in needed_ids]
+        if len(keys) >= _PRUNED_MAX:
+            del keys[_PRUNED_MAX:]
+            break
 
     async def delete(txn: Txn) -> None:
         for key in keys:

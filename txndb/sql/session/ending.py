@@ -59,7 +59,13 @@ def end_statement(
         spent_us if spent_us > 0 else 0,
         failed=not results,
         calls=len(results) or 1,
+        client=info,
     )
+    if info.lock_wait_us:
+        statements.count_lock_wait(
+            statements.id_of(info.role_id, info.database_id, source.text), info.lock_wait_us
+        )
+        info.lock_wait_us = 0
     if context.committed_range_count:
         counts.commits += 1
         counts.ranges += context.committed_range_count

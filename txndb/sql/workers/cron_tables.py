@@ -50,6 +50,20 @@ class Outcome(NamedTuple):
     message: str
 
 
+class JobSummary(NamedTuple):
+    """A row of cron.job, with its latest run that has ended. Without such a run, the last three fields are None."""
+
+    id: int
+    name: str | None
+    schedule: str
+    command: str
+    username: str
+    is_active: bool
+    status: str | None
+    message: str | None
+    started_us: int | None
+
+
 class CronTables:
     """The tables of one installation, within one transaction."""
 
@@ -78,6 +92,20 @@ class CronTables:
             count,
         )
         return [(job_id, next_run + UNIX_EPOCH_US) for job_id, next_run in rows]
+
+    async def summaries(self, count: int) -> list[JobSummary]:
+        """Return the first jobs by id."""
+        rows = await self._query(
+            "SELECT j.jobid, jobname, schedule, j.command, j.username, active, status, return_message, "
+            "CASE WHEN start_time BETWEEN '1970-01-01' AND '9999-01-01' THEN start_time END "
+            "FROM (SELECT * FROM cron.job ORDER BY jobid LIMIT $1::bigint) j LEFT JOIN LATERAL "
+            "(SELECT status, return_message, start_time FROM cron.job_run_details d WHERE d.jobid = j.jobid "
+            "AND status <> 'running' ORDER BY runid DESC LIMIT 1) run ON true ORDER BY j.jobid",
+            count,
+        )
+        return [
+            JobSummary._make((*row, None if start is None else start + UNIX_EPOCH_US)) for *row, start in rows
+        ]
 
     async def planned_by_fast_clock(self, now_us: int) -> list[tuple[Any, ...]]:
         """Return the id and schedule of active jobs whose next time was chosen by a clock that was far ahead."""

@@ -193,7 +193,10 @@ async def run_claimed(
 
 
 def _prune_soon(services: SqlServices) -> None:
-    services.host.spawn(prune_finished(services.kv, services.wall_us()), "pruning of finished jobs")
+    read_needed_ids = partial(services.jobs.schedules.read_needed_job_ids, services.kv)
+    services.host.spawn(
+        prune_finished(services.kv, services.wall_us(), read_needed_ids), "pruning of finished jobs"
+    )
 
 
 def _is_transient(error: TxndbError, *, is_adopted: bool) -> bool:

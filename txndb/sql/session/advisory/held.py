@@ -162,7 +162,8 @@ class AdvisoryLocks:
         try:
             acquired = not await table.take(request.name, holder, waits=False)
             if waits and not acquired:
-                await self._wait(request, holder, lock_wait_us)
+                with self._info.timing_lock_wait():
+                    await self._wait(request, holder, lock_wait_us)
             if waits or acquired:
                 self._check_not_yielded()
                 self._acquisition_numbers[request.name, request.shared] = number

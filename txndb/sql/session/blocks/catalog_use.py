@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Iterable, Sequence
+from contextlib import nullcontext
 from typing import Final, Protocol, TypeVar
 
 from txndb.errors import (
@@ -35,6 +36,7 @@ from txndb.sql.catalog.statement_lookups import StatementLookups
 from txndb.sql.catalog.store import write_changes
 from txndb.sql.catalog.temporary import is_private
 from txndb.sql.catalog.uses import Keys, changed_keys, counter_keys, is_harmless, prepare_changed_keys
+from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.executor.executable import Executable
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.blocks import migrations, reference_tables
@@ -82,6 +84,7 @@ class CatalogUse:
         "locks",
         "must_be_newest",
         "own_ddl",
+        "session",
         "snapshot",
         "txn",
         "uncached_references",
@@ -127,6 +130,8 @@ class CatalogUse:
         self._uncommitted_counters: dict[int, int] | None = None
         self._present: Catalog | None = None
         """Today's catalog, for a historical query that is no part of another transaction."""
+        self.session: SessionInfo | None = None
+        """The session whose statements are charged with the waits for metadata locks."""
         self.lock_wait_us = 0
         self.yield_after_us = 0
         self.locks: SchemaLocks | None = None
@@ -394,7 +399,8 @@ class CatalogUse:
             return False
         self.txn.waits.is_shut_out = True
         try:
-            await obstacle(self.lock_wait_us)
+            with nullcontext() if self.session is None else self.session.timing_lock_wait():
+                await obstacle(self.lock_wait_us)
         finally:
             self.txn.waits.is_shut_out = False
         return True

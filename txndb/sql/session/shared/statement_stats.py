@@ -5,12 +5,14 @@ A statement's duration is measured until it returns its first rows, or until its
 
 from __future__ import annotations
 
+import json
 from collections import defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import pairwise, product
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from txndb.errors.retry_causes import RetryCause
 from txndb.primitives.histogram import Histogram
@@ -22,11 +24,12 @@ from txndb.sql.catalog.activity import (
     StatementReport,
     TransactionCounts,
 )
-from txndb.sql.catalog.virtual import ClusterStatements
+from txndb.sql.catalog.virtual import ClusterStatements, SessionInfo
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.shared.abort_causes import AbortCause
 from txndb.sql.session.shared.redaction import fingerprint, for_log, with_short_lists
 from txndb.sql.session.shared.shortcut_exits import ExitReason, Shortcut
+from txndb.sql.session.shared.statement_usage import Usage, Workload, usage_of
 from txndb.sql.types.context import ScanCounts
 from txndb.txn.tracing import StatementTrace
 
@@ -37,13 +40,20 @@ BOUNDS_US: Final = tuple(round(20 * 1.25**step) for step in range(86))
 """The bucket boundaries of the console's histogram of durations, from 20 µs to an hour."""
 
 
+class _Counts(StatementCounts, gc=False):
+    recent_longest_us: int = 0
+    """The longest time since the last `Statements.take_workload`. It never exceeds `longest_us`."""
+
+
 class StatementStats(msgspec.Struct):
     """The statistics of one statement. Its failures are counted apart, because pg_stat_statements leaves them out."""
 
-    succeeded: StatementCounts = msgspec.field(default_factory=StatementCounts)
-    failed: StatementCounts = msgspec.field(default_factory=StatementCounts)
+    succeeded: _Counts = msgspec.field(default_factory=_Counts)
+    failed: _Counts = msgspec.field(default_factory=_Counts)
     plan: Plan | None = None
     statement_id: int = 0
+    collected: Usage | None = None
+    """The part of the counts that has already been added to a `Workload`."""
 
     @property
     def calls(self) -> int:
@@ -61,6 +71,14 @@ class StatementStats(msgspec.Struct):
 def _shortened(text: str) -> str:
     text = with_short_lists(text)
     return text if len(text) <= TEXT_CHARS else text[:TEXT_CHARS] + "…"
+
+
+def _describe_client(client: SessionInfo) -> str:
+    """Name a session's role, database and application as JSON strings, which cannot break the line of a log."""
+    names = {"role": client.user, "database": client.database, "application": client.application_name}
+    return " ".join(
+        f"{label}={json.dumps(name, ensure_ascii=not name.isprintable())}" for label, name in names.items()
+    )
 
 
 class Statements:
@@ -86,6 +104,7 @@ class Statements:
         self.retry_count = 0
         """The number of aborted transactions that the server has run again by itself."""
         self.scans: ScanCounts = defaultdict(int)
+        self._workload = Workload()
         self._slow_us = slow_us
         self._wall_us = wall_us
         self._failures = 0
@@ -105,6 +124,7 @@ class Statements:
         *,
         failed: bool,
         calls: int = 1,
+        client: SessionInfo | None = None,
     ) -> StatementCounts:
         """Record `calls` executions of a statement, and return the counts to which their rows are to be added."""
         if len(text) > TEXT_CHARS:
@@ -117,8 +137,10 @@ class Statements:
         counts.calls += calls
         counts.total_us += calls * spent_us
         counts.squares += calls * spent_us * spent_us
-        if spent_us > counts.longest_us:
-            counts.longest_us = spent_us
+        if spent_us > counts.recent_longest_us:
+            counts.recent_longest_us = spent_us
+            if spent_us > counts.longest_us:
+                counts.longest_us = spent_us
         if spent_us < counts.shortest_us:
             counts.shortest_us = spent_us
         self._latency.observe(spent_us, calls)
@@ -126,8 +148,39 @@ class Statements:
             self._failures += 1
         if spent_us > self._slow_us:
             self._slow += 1
-            self.log(f"slow statement, {spent_us / 1e6:.3f} s: {for_log(text)}")
+            names = "" if client is None else f" -- {_describe_client(client)}"
+            self.log(f"slow statement, {spent_us / 1e6:.3f} s: {for_log(text)}{names}")
         return counts
+
+    def count_lock_wait(self, statement_id: int, wait_us: int) -> None:
+        """Record a wait that has ended on this node. The statement may run on any node, and 0 means an unknown one."""
+        if statement_id:
+            self._workload.add_lock_wait(statement_id, wait_us)
+            self._limit_workload()
+
+    def take_workload(self) -> Workload:
+        """Return the executions and lock waits that have ended since the previous call."""
+        self._collect(self.by_key.items())
+        workload = self._workload
+        self._workload = Workload()
+        return workload
+
+    def _collect(self, entries: Iterable[tuple[StatementKey, StatementStats]]) -> None:
+        """Add to the workload what these statements have done since they were last collected."""
+        for key, stats in entries:
+            earlier = stats.collected or Usage(key)
+            if stats.calls == earlier.calls and stats.succeeded.rows + stats.failed.rows == earlier.rows:
+                continue
+            stats.collected = usage_of(key, stats.succeeded, stats.failed)
+            longest_us = max(stats.succeeded.recent_longest_us, stats.failed.recent_longest_us)
+            stats.succeeded.recent_longest_us = stats.failed.recent_longest_us = 0
+            usage = replace(stats.collected.plus(earlier, sign=-1), longest_us=longest_us)
+            self._workload.add_usage(stats.statement_id, usage)
+        self._limit_workload()
+
+    def _limit_workload(self) -> None:
+        if len(self._workload) > 2 * KINDS_MAX:
+            self._workload.trim(KINDS_MAX)
 
     @property
     def durations(self) -> list[int]:
@@ -160,9 +213,9 @@ class Statements:
             self._by_raw_text.clear()
         if len(self.by_key) >= KINDS_MAX:
             self._evictions += 1
-            self.by_key = dict(
-                sorted(self.by_key.items(), key=lambda entry: entry[1].total_us)[KINDS_MAX // 2 :]
-            )
+            entries = sorted(self.by_key.items(), key=lambda entry: entry[1].total_us)
+            self._collect(entries[: KINDS_MAX // 2])
+            self.by_key = dict(entries[KINDS_MAX // 2 :])
         role_id, database_id, text = raw_key
         key = StatementKey(role_id, database_id, fingerprint(text))
         stats = self._by_raw_text[raw_key] = self.by_key.setdefault(key, StatementStats())
@@ -171,7 +224,9 @@ class Statements:
 
     def report(self) -> StatementReport:
         """Return this node's statistics of successful statements."""
-        entries = [(key, stats.succeeded) for key, stats in self.by_key.items() if stats.succeeded.calls]
+        entries: list[tuple[StatementKey, StatementCounts]] = [
+            (key, stats.succeeded) for key, stats in self.by_key.items() if stats.succeeded.calls
+        ]
         scans = list(self.scans.items())
         return StatementReport(
             entries, self._evictions, self._reset_us, dict(self.transactions), self._started_us, scans
@@ -183,7 +238,8 @@ class Statements:
         return [self.report(), *others]
 
     def reset_here(self, chosen: StatementFilter) -> None:
-        """Discard this node's statistics of the chosen statements."""
+        """Discard this node's statistics of the chosen statements. The console's history keeps them."""
+        self._collect(self.by_key.items())
         self._by_raw_text.clear()
         self.by_key = {key: stats for key, stats in self.by_key.items() if not chosen.matches(key)}
         if not any(chosen):

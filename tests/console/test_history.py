@@ -1,0 +1,179 @@
+"""Tests of the week of charts and statement statistics that the console keeps, and of its lock waits."""
+
+import asyncio
+import random
+import re
+
+import pytest
+
+from tests.support.cluster.clients import POSTGRES_18, WAITS, Client
+from tests.support.cluster.lease_world import dispose_worlds
+from tests.support.console import ConsoleWorld, MemoryFiles
+from txndb.console.history import SAMPLE_LAYOUTS, WORKLOAD_LAYOUTS, Period
+from txndb.console.rings import PAGE_BYTES_MAX, Layout, Ring, RingSaver
+from txndb.releases.versions import Since
+from txndb.server.disk.history_files import HistoryFiles
+from txndb.sql.catalog.activity import StatementFilter, StatementKey
+from txndb.sql.session.shared.statement_stats import KINDS_MAX, Statements
+from txndb.sql.session.shared.statement_usage import Usage, Workload
+
+HOUR_US = 3600 * 10**6
+
+
+@pytest.fixture(autouse=True)
+def _dispose_worlds():
+    yield
+    dispose_worlds()
+
+
+def new_ring():
+    return Ring("ring", Layout(10, 3), list[bytes], list.pop)
+
+
+def lock_wait_of(world, search):
+    """Return the column "lock wait" of the first statement that a search finds."""
+    return world.text("statements", search=search).partition(" / ")[2].split(" | ")[8]
+
+
+def test_ring_keeps_its_newest_pages_within_its_budget():
+    ring, files = new_ring(), MemoryFiles()
+    noise = random.Random(1).randbytes(PAGE_BYTES_MAX)
+    for number in range(5):
+        ring.page_to_change(10 * number).extend([b"%d" % number, noise])
+    ring.page_to_change(39).append(b"late")
+    asyncio.run(ring.save(files))
+    assert len(files.contents) == 3
+    restarted = new_ring()
+    asyncio.run(restarted.load(files, pytest.fail))
+    assert list(restarted.pages(0, 99)) == [[b"2"], [b"3", b"late"], [b"4"]]
+    assert list(restarted.pages(30, 40)) == [[b"3", b"late"]]
+
+
+def test_history_has_the_documented_budget_and_reaches_back_a_week():
+    assert sum(layout.slots for layout in (*SAMPLE_LAYOUTS.values(), *WORKLOAD_LAYOUTS)) == 130
+    for layout in (SAMPLE_LAYOUTS[HOUR_US], WORKLOAD_LAYOUTS[-1]):
+        assert (layout.slots - 1) * layout.page_us > 169 * HOUR_US
+    now_us = 6000 * HOUR_US + 1
+    pages_us = [Period.covering(now_us - hours * HOUR_US, now_us, now_us).page_us for hours in (1, 24, 168)]
+    assert pages_us == [HOUR_US // 12, HOUR_US, 6 * HOUR_US]
+
+
+def test_unwritable_directory_and_damaged_page_are_logged_and_cost_nothing_else(tmp_path):
+    ring, directory, log = new_ring(), tmp_path / "history", []
+
+    async def scenario():
+        saver = RingSaver([ring], HistoryFiles(directory), log.append)
+        directory.touch()
+        for at_us in (0, 10):
+            ring.page_to_change(at_us).append(b"kept")
+            await saver.save()
+        directory.unlink()
+        await saver.save()
+        (directory / "ring.0").write_bytes((directory / "ring.0").read_bytes()[:-1])
+        restarted = new_ring()
+        await restarted.load(HistoryFiles(directory), log.append)
+        return list(restarted.pages(0, 99))
+
+    assert asyncio.run(scenario()) == [[b"kept"]]
+    for line, words in zip(log, ("stays in memory", "saved again", "unreadable page ring.0"), strict=True):
+        assert words in line
+
+
+def test_workload_has_each_execution_once_despite_evictions_and_resets():
+    statements = Statements(10**9)
+    statements.count(1, 1, "TABLE a", None, 900, failed=False)
+    statements.take_workload()
+    statements.count(1, 1, "TABLE a", None, 7, failed=True)
+    statements.count(1, 1, "TABLE a", None, 5, failed=False)
+    statements.reset_here(StatementFilter())
+    (usage,) = statements.take_workload().usages.values()
+    assert usage == Usage(StatementKey(1, 1, "TABLE a"), calls=2, failures=1, total_us=12, longest_us=7)
+    for number in range(KINDS_MAX + 1):
+        statements.count(1, 1, f"TABLE t{number}", None, 1, failed=False)
+    assert len(statements.take_workload()) == KINDS_MAX + 1
+    assert not statements.take_workload()
+
+
+def test_trimming_keeps_the_costliest_the_slowest_and_the_most_frequent_statement():
+    figures = [(2, 20, 10), (10, 900, 90), (1, 200, 200), (50, 50, 1)]
+    workload = Workload()
+    for number, (calls, total_us, longest_us) in enumerate(figures):
+        workload.add_usage(
+            number, Usage(StatementKey(1, 1, ""), calls, total_us=total_us, longest_us=longest_us)
+        )
+    workload.trim(3)
+    assert (sorted(workload.usages), workload.omitted_calls) == ([1, 2, 3], 2)
+
+
+def test_blocked_update_ranks_below_a_slow_query_and_can_be_searched():
+    world = ConsoleWorld()
+    holder = Client(world, 1, "BEGIN", "DELETE FROM t WHERE k = 1")
+    update = world.start(world.connect(2).execute("UPDATE t SET v = 'y' WHERE k = 1"))
+    world.at(3, "SELECT pg_sleep(0.5)")
+    world.wait(1)
+    holder.do("ROLLBACK")
+    world.finish(update)
+    assert " / SELECT pg_sleep" in world.text("statements")
+    assert " / UPDATE t" in world.text("statements", sort="total time")
+    assert re.fullmatch(r"1\.\d+ s", lock_wait_of(world, "update T"))
+    assert "pg_sleep" not in world.text("statements", search="update T")
+    assert "No statement matches" in world.text("statements", search='"><b>')
+
+
+@pytest.mark.breadth(reason="The gate checks the wait for a row, which is the common one.")
+@pytest.mark.parametrize(
+    ("holding", "waiting"),
+    [
+        ("SELECT pg_advisory_xact_lock(1)", "SELECT pg_advisory_lock(1)"),
+        ("CREATE INDEX ON t (v)", "DELETE FROM t"),
+        ("UPDATE t SET v = 'z' WHERE k = 5", "SELECT v FROM t FOR UPDATE"),
+    ],
+)
+def test_waits_for_advisory_locks_metadata_locks_and_scanned_rows_are_lock_waits(holding, waiting):
+    world = ConsoleWorld()
+    world.at(1, POSTGRES_18)
+    holder, waiter = Client(world, 2, POSTGRES_18, "BEGIN", holding), Client(world, 3)
+    assert waiter.send(waiting) == WAITS
+    world.wait(1)
+    holder.do("COMMIT")
+    assert waiter.outcome() != WAITS
+    assert lock_wait_of(world, waiting[:22]).endswith(" s")
+
+
+@pytest.mark.breadth(reason="It simulates many minutes, and the gate checks the rings alone.")
+def test_charts_and_statements_survive_the_crash_of_all_nodes_and_can_be_chosen_by_time():
+    world = ConsoleWorld()
+    world.next_sample()
+    world.record(2, 3000, 1000)
+    for _ in range(6):
+        world.wait(51)
+    until = str(world.node(1).env.time.wall_us() // 10**6 // 300 * 300)
+    world.at(1, "SELECT 1 AS later")
+    for _ in range(2):
+        world.wait(33)
+    charts = {window: world.lines("Statements", window=window) for window in ("1h", "6h")}
+    for host in world.hosts:
+        host.kill()
+    for number in (1, 2, 3):
+        world.restart(number)
+    world.wait(1)
+    for window, before in charts.items():
+        highest = max(float(value) for value in before["all nodes"] if value != "–")
+        assert highest >= 10
+        assert f"{highest:g}" in world.lines("Statements", window=window)["all nodes"]
+    assert len(world.lines("Statements", window="7d")["all nodes"]) == 168
+    for window in ("1h", "6h", "1d", "7d"):
+        assert "SELECT | 3,000 |" in (page := world.text("statements", window=window)) and "later" in page
+    assert "SELECT | 3,000 |" in (page := world.text("statements", until=until)) and "later" not in page
+
+
+@pytest.mark.breadth(reason="The older form of the statistics changes no more.")
+def test_statements_cover_the_uptime_until_the_cluster_is_upgraded(monkeypatch):
+    world = ConsoleWorld()
+    monkeypatch.setattr(
+        "txndb.console.statements.Since", type("Later", (), {"STATEMENT_HISTORY": Since.CRON + 99})
+    )
+    world.record(2, 7, 1000)
+    assert re.search(
+        r"Until the cluster is upgraded.* / SELECT \| 7 \|", world.text("statements", search="select")
+    )
