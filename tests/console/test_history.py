@@ -9,7 +9,7 @@ import pytest
 from tests.support.cluster.clients import POSTGRES_18, WAITS, Client
 from tests.support.cluster.lease_world import dispose_worlds
 from tests.support.console import ConsoleWorld, MemoryFiles
-from txndb.console.history import SAMPLE_LAYOUTS, WORKLOAD_LAYOUTS, Period
+from txndb.console.history import SAMPLE_LAYOUTS, WORKLOAD_LAYOUTS, History, Period, Sample
 from txndb.console.rings import PAGE_BYTES_MAX, Layout, Ring, RingSaver
 from txndb.releases.versions import Since
 from txndb.server.disk.history_files import HistoryFiles
@@ -165,6 +165,30 @@ def test_charts_and_statements_survive_the_crash_of_all_nodes_and_can_be_chosen_
     for window in ("1h", "6h", "1d", "7d"):
         assert "SELECT | 3,000 |" in (page := world.text("statements", window=window)) and "later" in page
     assert "SELECT | 3,000 |" in (page := world.text("statements", until=until)) and "later" not in page
+
+
+def test_node_that_stops_while_its_history_is_loading_saves_its_statements():
+    world = ConsoleWorld(ranges=1, rebalance=False)
+    files = MemoryFiles()
+
+    async def start_and_stop():
+        await History(world.node(1), dict, files).save()
+
+    world.record(1, 1, 1000)
+    world.inside(1, start_and_stop())
+    assert len(files.contents) == len(WORKLOAD_LAYOUTS)
+
+
+@pytest.mark.breadth(reason="It adds and draws thousands of samples, and the gate checks the rings' sizes.")
+def test_long_charts_have_every_point_after_more_than_a_turn_of_the_rings():
+    world = ConsoleWorld(ranges=1, rebalance=False)
+    world.wait(1)
+    step_us = HOUR_US // 12
+    last_us = world.node(1).env.time.wall_us() // step_us * step_us
+    for end_us in range(last_us - 300 * HOUR_US, last_us + 1, step_us):
+        world.consoles[1].history.add_sample(9, Sample(end_us, 300, [600], 0, 0, 0, 0, 0, 0, 0))
+    for window, points in (("6h", 72), ("1d", 144), ("7d", 168)):
+        assert world.lines("Statements", window=window, by="node")["node 9"] == ["2"] * points
 
 
 @pytest.mark.breadth(reason="The older form of the statistics changes no more.")

@@ -142,6 +142,9 @@ def test_statements_are_found_after_a_restart_and_typing_holds_back_the_refresh(
         wait_for_text(browser, "Statements of all nodes (1)", HTML_INJECTION)
         assert "window=7d" in browser.current_url
         assert "unreadable page charts-3600s.0" in node.log_path.read_text()
+        browser.get(
+            "about:blank"
+        )  # The page would go on refreshing, and leave errors in the shared browser's log.
 
 
 @pytest.mark.breadth(reason="It runs a long simulation twice, for a page that only developers see.")

@@ -226,7 +226,8 @@ class History:
 
     async def save(self) -> None:
         """Save everything up to the present, because the node is about to stop."""
-        if self._saver is not None and self._loaded.is_set():
+        if self._saver is not None:
+            await self._loaded.wait()
             self._collect_statements(self._node.env.time.wall_us())
             await self._saver.save()
 
@@ -253,11 +254,15 @@ class History:
         node, sample = news
         if not self._loaded.is_set() or abs(sample.end_us - self._node.env.time.wall_us()) > _MINUTE_US:
             return False  # A sample from a wrong clock would replace a page of another time.
+        self.add_sample(node, sample)
+        return True
+
+    def add_sample(self, node: NodeId, sample: Sample) -> None:
+        """Add a node's sample to the interval that contains it in each ring."""
         for step_us, ring in self._sample_rings.items():
             end_us = _round_up(sample.end_us, step_us)
             samples = ring.page_to_change(end_us - 1).samples.setdefault(node, {})
             samples[end_us] = _combine((samples[end_us], sample) if end_us in samples else (sample,), end_us)
-        return True
 
     def _totals(self) -> tuple[int, list[int], dict[str, float]]:
         node = self._node
