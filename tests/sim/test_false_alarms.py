@@ -14,6 +14,7 @@ from txndb.sim.canaries.scenes import AT_REST, JOBS, OVERLOADED, Scene
 from txndb.sim.machine.clocks import ClockOptions
 from txndb.sim.machine.process import SHORT_VERSIONS_US, node_parts
 from txndb.sim.operators.jobs import JobActor
+from txndb.sim.options import draw_options
 from txndb.sim.world import World
 from txndb.sql.workers import backup_job
 
@@ -108,3 +109,10 @@ def test_deletion_of_a_dropped_table_may_outlast_the_bound_for_coming_to_rest(mo
 
     world.operator.settle = drop_a_table
     assert world.run().violation == ""
+
+
+def test_application_on_slow_disks_has_a_lease_that_outlasts_their_syncs():
+    """With seed 17378, two syncs took 0.7 s while half a second was left of a lease of two seconds."""
+    options = draw_options(17378, faults="all", seconds=10.0, sql=True)
+    assert options.workload == "application" and options.io.slow
+    assert options.catalog_lease_us // 4 > 2 * 200 * options.io.latency_mean_us

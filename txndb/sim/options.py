@@ -176,6 +176,7 @@ LONG_TABLES: Final = "unique-ids"
 It always uses the default page size, because with small pages a scan would take so long that the versions it reads are
 garbage-collected.
 """
+SLOW_DISK_LEASE_US: Final = 5_000_000
 RACE_LEASE_US: Final = 2_000_000
 """The catalog lease duration in runs with DDL races. A race lasts as long as a catalog lease, so longer leases would
 allow only one race per run.
@@ -378,6 +379,9 @@ def draw_options(
     )
     for feature in _FEATURES:
         options = feature.apply(options, request)
+    if options.workload == APPLICATION and options.io.slow:
+        # Two slow syncs can outlast the rest of a short lease, and the application accepts no such abort.
+        options = replace(options, catalog_lease_us=max(options.catalog_lease_us, SLOW_DISK_LEASE_US))
     return options
 
 
