@@ -379,9 +379,6 @@ def draw_options(
     )
     for feature in _FEATURES:
         options = feature.apply(options, request)
-    if options.workload == APPLICATION and options.io.slow:
-        # Two slow syncs can outlast the rest of a short lease, and the application accepts no such abort.
-        options = replace(options, catalog_lease_us=max(options.catalog_lease_us, SLOW_DISK_LEASE_US))
     return options
 
 
@@ -690,6 +687,8 @@ def _suit_application(options: WorldOptions, rng: Random, request: Request) -> W
         first_version=max(options.first_version, Since.METADATA_LOCKS - 1),
         postgres18=rng.random() < 0.5 and options.first_version == BINARY_VERSION,
         outcome_ttl_us=OUTCOME_TTL_US,
+        # Two slow syncs can outlast the rest of a shorter lease.
+        catalog_lease_us=max(options.catalog_lease_us, SLOW_DISK_LEASE_US if options.io.slow else 0),
         stresses=tuple(name for name in ("few_probes", "pieces", "slow_leases") if rng.random() < 0.3),
         validate_every_event=False,
     )
