@@ -148,8 +148,9 @@ MISTAKE_SHARE: Final = 0.06
 JOB: Final = "job"
 """The operator action that starts a background job and disrupts its node (`txndb.sim.operators.jobs`)."""
 JOB_SHARE: Final = 0.1
+CRON_SHARE: Final = 0.06
 CRON: Final = "cron"
-"""The operator action that disrupts a run of pg_cron (`txndb.sim.operators.cron_jobs`). Only scenes have it."""
+"""The operator action that disrupts a run of pg_cron (`txndb.sim.operators.cron_jobs`)."""
 SUBSCRIPTION: Final = "subscription"
 SUBSCRIPTION_SHARE: Final = 0.08
 STREAM: Final = "stream"
@@ -769,6 +770,15 @@ _FEATURES: Final = (
     ),
     Feature(_RARE_STREAM, None, _add_rare_faults, needs_sql=False),
     # A replication slot feeds a copy of a second bank.
+    Feature(
+        CRON,
+        CRON_SHARE,
+        with_action(CRON, weight=1),
+        DATABASE,
+        since=Since.CRON,
+        needs_real_time=True,
+        only_if=lambda options: LATE_WRITE not in options.database_kinds and options.workload != APPLICATION,
+    ),
     Feature(
         "options/stream",
         STREAM_SHARE,
