@@ -18,7 +18,7 @@ import txndb
 from tests.support.sql.dumps import SCRIPT, definitions, restored, rows
 from txndb.errors import SqlError
 from txndb.resources.limits import NodeLimits
-from txndb.server.disk import s3
+from txndb.server.disk import bucket_clients, buckets
 from txndb.server.disk.locations import open_location
 from txndb.tools.localcluster import LocalCluster
 
@@ -39,7 +39,8 @@ def endpoint():
 def bucket(endpoint, monkeypatch):
     for name in [name for name in os.environ if name.startswith("AWS_")]:
         monkeypatch.delenv(name)
-    monkeypatch.setenv("AWS_ENDPOINT_URL", endpoint)
+    for name in ("AWS_ENDPOINT_URL", "AWS_METADATA_ENDPOINT", "AWS_ENDPOINT_URL_STS"):
+        monkeypatch.setenv(name, endpoint)
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "test")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "test")
     return "s3://backups"
@@ -121,8 +122,8 @@ def proxy(bucket, monkeypatch):
         thread = Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
         monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{server.server_port}")
-        monkeypatch.setattr(s3, "FIRST_PAUSE_S", 0.001)
-        monkeypatch.setattr(s3, "LONGEST_PAUSE_S", 0.002)
+        monkeypatch.setattr(buckets, "FIRST_PAUSE_S", 0.001)
+        monkeypatch.setattr(buckets, "LONGEST_PAUSE_S", 0.002)
         yield server
         server.closing.set()
         server.shutdown()
@@ -179,7 +180,7 @@ def test_persistent_s3_error_reports_only_status_code_and_message(bucket, proxy,
 
 
 def test_unreachable_s3_endpoint_fails_quickly_with_a_hint(bucket, monkeypatch):
-    monkeypatch.setattr(s3, "FIRST_CONTACT_S", 0.05)
+    monkeypatch.setattr(buckets, "FIRST_CONTACT_S", 0.05)
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{unused.getsockname()[1]}")
@@ -214,7 +215,7 @@ def test_invalid_s3_setting_is_reported_without_leaking_secrets_or_ending_the_se
                 conn.execute(f"BACKUP INTO '{location}'")
             assert caught.value.sqlstate == "22023" and "sesame" not in str(caught.value)
         with monkeypatch.context() as patch, pytest.raises(txndb.Error, match="could not build a request"):
-            patch.setattr(s3, "_PATTERNS", {})  # Simulate a setting that is not validated.
+            patch.setattr(bucket_clients, "_PATTERNS", {})  # Simulate a setting that is not validated.
             patch.setenv("AWS_ACCESS_KEY_ID", "a\nb")
             conn.execute(f"BACKUP INTO '{bucket}'")
         conn.execute(f"BACKUP INTO '{bucket}/fine é%#'")

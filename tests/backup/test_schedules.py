@@ -106,15 +106,17 @@ def test_retention_deletes_the_files_of_a_canceled_backup(world):
         ("F I i F", 99, ""),
         ("F i I F", 99, "2"),
         ("f F F", 99, "1"),
-        ("F F ? F", 99, "0"),
+        ("F F ? F", 99, ""),
+        ("? F F F", 99, "21"),
+        ("F F ! F", 99, "0"),
     ],
 )
 def test_retention_selects_only_expired_backups_that_no_kept_backup_needs(layout, cutoff, expired):
     """Retention deletes a backup only if the schedule created it, it has expired, and no remaining backup builds on it.
 
-    `layout` lists the backups, oldest first: F is full, I is incremental, ? is unreadable, and lower case marks one
-    that the schedule did not create. A backup's position is both its name and its timestamp. `expired` has the
-    positions of those to delete.
+    `layout` lists the backups, oldest first: F is full, I is incremental, and lower case marks one that the schedule
+    did not create. ! is unreadable but known to be incremental, and ? is unreadable with an unknown base. A backup's
+    position is both its name and its timestamp. `expired` has the positions of those to delete.
     """
     kinds = layout.split()
     backups = [
@@ -129,9 +131,11 @@ def test_retention_selects_only_expired_backups_that_no_kept_backup_needs(layout
             schedule=7 * kind.isupper(),
         )
         for at, kind in enumerate(kinds)
-        if kind != "?"
+        if kind not in "?!"
     ]
-    unreadable = [str(at) for at, kind in enumerate(kinds) if kind == "?"]
+    unreadable = {
+        str(at): str(at - 1) if kind == "!" else None for at, kind in enumerate(kinds) if kind in "?!"
+    }
     assert "".join(gone.name for gone in expired_backups(backups, unreadable, backups[-1], cutoff)) == expired
 
 

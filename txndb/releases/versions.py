@@ -290,3 +290,5 @@ class Since:
     """A foreign key to a partitioned table locks existence keys only in the partition (rule K15)."""
     CRON: Final = 22
     """The extension pg_cron, with the members in its descriptor and the job records of its runs (rules J12 to J15)."""
+    MORE_OBJECT_STORES: Final = 22
+    """Jobs and schedules may have a location in Google Cloud Storage or Azure Blob Storage."""

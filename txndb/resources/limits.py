@@ -260,9 +260,9 @@ class NodeLimits(msgspec.Struct, frozen=True):
     the job over.
     """
     s3_request_us: int = 60_000_000
-    """A request to S3 that takes longer is given up and sent again."""
+    """A request to an object store that takes longer is given up and sent again."""
     s3_retry_us: int = 300_000_000
-    """How long a request to S3 is retried after transient errors."""
+    """How long a request to an object store is retried after transient errors."""
     slow_statement_us: int = 1_000_000
     """A statement that takes longer is logged."""
     transaction_keys: int = 10_000_000_000

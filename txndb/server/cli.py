@@ -141,6 +141,17 @@ key_file_option: Final = click.option(
     help="The size of the engine's block cache.  [default: 1/8 of --memory if given, or of a core's memory]",
 )
 @click.option(
+    "--cloud-identity",
+    is_flag=True,
+    help="Let backups use the cloud identity of this machine or pod for a store that has no static credentials.",
+)
+@click.option(
+    "--cloud-credentials-file",
+    type=click.Path(path_type=Path, dir_okay=False),
+    metavar="FILE",
+    help="A file of NAME=value lines with credentials for backups, which may be replaced while the node runs.",
+)
+@click.option(
     "--ready-file",
     type=click.Path(path_type=Path, dir_okay=False),
     help="Write the node's addresses to this file as JSON when it is ready.",
@@ -207,6 +218,8 @@ def start(
     processes: str,
     publishers: str | None,
     key_file: Path | None,
+    cloud_identity: bool,
+    cloud_credentials_file: Path | None,
     **as_given: Any,
 ) -> None:
     """Run a node. The first one, started without --join, creates a new cluster."""
@@ -215,6 +228,7 @@ def start(
     gc.set_threshold(*GC_THRESHOLDS)  # before the imports, which make many objects and little garbage
     from txndb.errors import TxndbError
     from txndb.server import config as configs
+    from txndb.server.disk.cloud_access import CloudAccess
     from txndb.server.disk.encryption import EncryptedDirectory
     from txndb.server.environment import stderr_event
     from txndb.server.main import EXIT_CANNOT_START, EXIT_OK, explain
@@ -248,8 +262,10 @@ def start(
             memory_bytes=configs.parse_size("--memory", memory) if memory is not None else None,
             cache_bytes=configs.parse_size("--cache", cache) if cache is not None else None,
             publishers=configs.parse_publishers(publishers) if publishers is not None else None,
+            cloud_access=CloudAccess(cloud_identity, cloud_credentials_file),
             **as_given,
         )
+        config.cloud_access.read_file()  # A mistake shows now, and not at the first backup.
         with encryption.unlocked(stderr_event) if encryption else nullcontext():
             code, message = _run(config, count)
     except TxndbError as e:

@@ -22,6 +22,7 @@ from txndb.cluster.members.addresses import parse_address
 from txndb.errors import ProtocolError, SqlError, StoreError
 from txndb.errors.sqlstate import SqlState
 from txndb.resources.limits import CEILINGS, DRAIN_S, NodeLimits
+from txndb.server.disk.cloud_access import CloudAccess
 from txndb.server.disk.encryption import EncryptedDirectory
 from txndb.sql.session.configuration.settings import Settings
 
@@ -90,6 +91,7 @@ class ServerConfig:
     """How long a stopping node waits for clients to close their connections, before it drains them (rule Y9)."""
     encryption: EncryptedDirectory | None = None
     """If this is set, `data_dir` lies inside it."""
+    cloud_access: CloudAccess = field(default_factory=CloudAccess)
 
     def listeners(self, remembered: dict[str, str]) -> dict[str, Listener]:
         """Return the addresses to listen on for "sql", "rpc" and "http".

@@ -26,6 +26,7 @@ from txndb.errors import CorruptionError, InternalError, StoreError
 from txndb.memory.budget import MemoryBudget, MemoryPlan, Scratch
 from txndb.resources.limits import NodeLimits
 from txndb.resources.pool import InlinePool, Pool
+from txndb.server.disk.cloud_access import CloudAccess
 from txndb.server.disk.datadir import DataDir
 from txndb.server.disk.engines import DiskEngine
 from txndb.server.disk.io import InlineIo, ThreadIo
@@ -126,7 +127,9 @@ class RealEnvironment:
         data_files: int | None = None,
         *,
         starts_processes: bool = False,
+        cloud_access: CloudAccess = CloudAccess(),
     ) -> None:
+        self._cloud_access = cloud_access
         self._starts_processes = starts_processes
         self._pool: ProcessPool | None = None
         self.memory = memory or plan_memory(has_disk=data is not None)
@@ -199,7 +202,7 @@ class RealEnvironment:
         return database
 
     async def open_location(self, address: str, limits: NodeLimits) -> Location:
-        return await asyncio.to_thread(open_location, address, limits)
+        return await asyncio.to_thread(open_location, address, limits, self._cloud_access)
 
     async def connect(self, host: str, port: int) -> TcpSocket:
         return await TcpSocket.open(host, port)

@@ -221,7 +221,13 @@ class NodeProcess:
         rpc = await bind("rpc", rpc_at, transport.listen)
         http = await self._start_http(listeners["http"], access)
         self._environment = environment = RealEnvironment(
-            self._data, source, transport, memory=memory, data_files=data_files, starts_processes=True
+            self._data,
+            source,
+            transport,
+            memory=memory,
+            data_files=data_files,
+            starts_processes=True,
+            cloud_access=config.cloud_access,
         )
         environment.has_peers = lambda: bool(transport.peers)
         self._node = node = await self._open_node(environment)

@@ -123,7 +123,15 @@ def _with_flags(advice: str) -> str:
     return advice
 
 
-def _run(url: str | None, sql: str) -> None:
+def _show_notices(conn: Connection) -> list[str]:
+    notices = list(conn.notices)
+    for notice in notices:
+        click.echo(_with_flags(notice), err=True)
+    return notices
+
+
+def _run(url: str | None, sql: str) -> list[str]:
+    """Run a statement, print its rows and notices, and return the notices."""
     try:
         with closing(open_target(url)) as conn, ThreadPoolExecutor(1) as pool:
             ((pid,),) = conn.execute("SELECT pg_backend_pid()").fetchall()
@@ -133,22 +141,27 @@ def _run(url: str | None, sql: str) -> None:
                 work.result()
             except KeyboardInterrupt:
                 conn.cancel()
+            except Error:
+                _show_notices(conn)
+                raise
             for row in work.result():
                 click.echo(_describe(*row) if len(row) > 1 else f"job {row[0]}")
-            for notice in conn.notices:
-                click.echo(_with_flags(notice), err=True)
+            return _show_notices(conn)
     except Error as error:
         fail(f"{error.message}. {_with_flags(error.hint)}".strip(), 1)
 
 
-def _run_alone(url: str | None, sql: str) -> None:
+def _run_alone(url: str | None, sql: str) -> list[str]:
     """Run a statement on the cluster at `url`. If no URL is given, run it on an empty embedded node."""
-    _run(url or ":memory:", sql)
+    return _run(url or ":memory:", sql)
 
 
 @click.group("backup")
 def command() -> None:
-    """Take, list, verify and restore backups. LOCATION: a directory on the node's machine, or s3://bucket/prefix."""
+    """Take, list, verify and restore backups.
+
+    LOCATION is a directory on the node's machine, s3://bucket/prefix, gs://bucket/prefix or azure://container/prefix.
+    """
 
 
 @command.command()
@@ -255,5 +268,10 @@ def list_(location: str, url: str | None, secret: list[str]) -> None:
 @_encryption
 def verify(location: str, url: str | None, secret: list[str]) -> None:
     """Read every file and compare its checksum. Needs no cluster."""
-    _run_alone(url, f"SHOW BACKUPS IN {quote_literal(location)}{_with(['check_files', 'details', *secret])}")
-    click.echo("all files are intact")
+    notices = _run_alone(
+        url, f"SHOW BACKUPS IN {quote_literal(location)}{_with(['check_files', 'details', *secret])}"
+    )
+    if any("cannot be used" in notice for notice in notices):
+        click.echo("some older backups could not be read, and the files of all others are intact")
+    else:
+        click.echo("all files are intact")

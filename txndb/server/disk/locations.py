@@ -1,4 +1,4 @@
-"""Backup locations: a directory of the node's file system, or a bucket (`txndb.server.disk.s3`)."""
+"""Backup locations: a directory of the node's file system, or a bucket (`txndb.server.disk.buckets`)."""
 
 from __future__ import annotations
 
@@ -16,8 +16,10 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.host.platform import sync_directory, sync_file
 from txndb.resources.limits import NodeLimits
-from txndb.server.disk.s3 import S3Location
-from txndb.sql.backup.archive import Location
+from txndb.server.disk.bucket_clients import STORE_KINDS
+from txndb.server.disk.buckets import BucketLocation
+from txndb.server.disk.cloud_access import CloudAccess
+from txndb.sql.backup.archive import Location, RefusedFileError
 
 T = TypeVar("T")
 
@@ -61,6 +63,8 @@ class DirectoryLocation:
                 errno.EDQUOT: SqlState.DISK_FULL,
             }
             message = f"could not {verb} {self.address}/{name}: {error.strerror}"
+            if verb == "read" and error.errno in (errno.EACCES, errno.EPERM, errno.EIO, errno.EISDIR):
+                raise RefusedFileError(SqlState.IO_ERROR, message) from None
             raise sql_error(codes.get(error.errno or 0, SqlState.IO_ERROR), message) from None
 
 
@@ -81,14 +85,17 @@ def _write(path: Path, data: bytes) -> None:
     sync_directory(path.parent)
 
 
-def open_location(address: str, limits: NodeLimits = NodeLimits()) -> Location:
-    """Open /a/directory, file:///a/directory or s3://bucket/prefix."""
-    if address.startswith("s3:"):
-        return S3Location(address, limits)
+def open_location(
+    address: str, limits: NodeLimits = NodeLimits(), access: CloudAccess = CloudAccess()
+) -> Location:
+    """Open /a/directory, file:///a/directory, or a bucket such as s3://bucket/prefix."""
+    for kind in STORE_KINDS:
+        if address.partition(":")[0] in kind.schemes:
+            return BucketLocation(kind, address, limits, access)
     path = Path(os.path.normpath(unquote(address[7:]) if address.startswith("file://") else address))
     if not path.is_absolute() or "\0" in str(path):
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE,
-            "the location of a backup must be an absolute path on the node, or s3://bucket/prefix",
+            "the location of a backup must be an absolute path on the node, or begin with s3://, gs:// or azure://",
         )
     return DirectoryLocation(path)

@@ -4,11 +4,14 @@
     NAME/000000.data    pages of MVCC versions (`txndb.storage.history`), each tagged with its index
     NAME/000001-2.data  a data file that the job's second run wrote, after an interruption
     NAME.manifest       the metadata; the backup exists only once this is written
-    NAME/done           empty, written after the manifest, to tell a lost manifest from a backup that failed
+    NAME/done           written after the manifest, to tell a lost manifest from a backup that failed
 
 NAME begins with the backup's time. A manifest is JSON, preceded by a line with its SHA-256, and it lists the SHA-256 of
 each data file. A data file is a msgpack list of pages, compressed in zlib's format, and is never changed. Pages of
 different key spans may alternate, but the versions of one key are consecutive, even across files (rule J10).
+
+The file `done` repeats the name of the backup's base after a line with its SHA-256, so that retention knows what a
+backup with an unreadable manifest needs. Releases before 0.22 leave it empty, and only look whether it exists.
 
 Format 2 adds the files of later runs, and encryption (`txndb.sql.backup.encryption`). An encrypted manifest is wrapped
 in an `Envelope`, and checksums are those of the encrypted bytes. A backup that needs neither feature has format 1.
@@ -34,7 +37,7 @@ from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import Timestamp, physical_us
 from txndb.releases.versions import Since
-from txndb.sql.backup.encryption import NONCE_BYTES, BackupKey, Derivation, Keyring
+from txndb.sql.backup.encryption import NONCE_BYTES, BackupKey, Derivation, Keyring, OtherClusterKeyError
 from txndb.sql.catalog.activity import CopyProgress
 from txndb.storage.history import Version
 
@@ -46,6 +49,7 @@ STARTED: Final = "/started"
 COMPRESSION_LEVEL: Final = 2
 FILES_AT_ONCE: Final = 3
 """This many data files are written or read at the same time, which hides the latency of an object store."""
+MANIFESTS_AT_ONCE: Final = 16
 DOWNLOADED_AHEAD_BYTES_MAX: Final = 16 * 1024 * 1024
 """Larger files are read one at a time, to save memory."""
 _NAME: Final = re.compile(r"\d{8}T\d{6}\.\d{6}Z-[0-9a-f]{8}")
@@ -62,7 +66,8 @@ Pages = list[tuple[IndexLocation, bytes]]
 class Location(Protocol):
     """A place where backups are stored: a directory, or a prefix in a bucket.
 
-    Its methods raise 58P01 for a missing file, 53100 for a full disk and 58030 for other I/O errors.
+    Its methods raise 58P01 for a missing file, 53100 for a full disk and 58030 for other I/O errors. Among those,
+    `RefusedFileError` concerns only the file that was read.
     """
 
     address: str
@@ -183,8 +188,31 @@ def _checksum(data: bytes) -> str:
     return hashlib.sha256(data).hexdigest()
 
 
+def _with_checksum(text: bytes) -> bytes:
+    return _checksum(text).encode() + b"\n" + text
+
+
+def _checked(name: str, data: bytes) -> bytes:
+    """Undo `_with_checksum` for the content of the file `name`."""
+    checksum, _, text = data.partition(b"\n")
+    if checksum != _checksum(text).encode():
+        raise _damaged(name)
+    return text
+
+
 class BadFileError(SqlError):
-    """A backup file is missing or damaged. An unreachable file does not count, because it may be intact."""
+    """A backup file is missing, damaged or refused. A location that fails as a whole raises other errors."""
+
+
+class RefusedFileError(BadFileError):
+    """A file may be intact, but cannot be read now: for example, it is archived, or its permissions forbid it."""
+
+
+class CredentialsError(SqlError):
+    """The node has no credentials that a location's store accepts."""
+
+    worked_before = False
+    """Whether a request has succeeded since the location was opened, which means that the credentials have expired."""
 
 
 class LocationUnreachableError(SqlError):
@@ -227,19 +255,33 @@ class Archive:
         file.
         """
         self.faults: dict[str, SqlError] = {}
-        """The backups that were skipped as missing or damaged, by name, each with its error."""
+        """The backups that were skipped as missing, damaged or refused, by name, each with its error."""
 
     async def names(self) -> list[str]:
         """List the completed backups, oldest first. Some may have lost their manifest since."""
         top = await self.location.names()
         found = {name.removesuffix(MANIFEST) for name in top if name.endswith(MANIFEST)}
         for name in top:
-            if name not in found and _NAME.fullmatch(name):
-                with suppress(BadFileError):
-                    await self.read(name + DONE)
-                    found.add(name)
+            if name not in found and _NAME.fullmatch(name) and await self._is_done(name):
+                found.add(name)
         self.unfinished = sorted(name for name in top if name not in found and _NAME.fullmatch(name))
         return sorted(found)
+
+    async def _is_done(self, name: str) -> bool:
+        try:
+            await self.read(name + DONE)
+        except RefusedFileError:  # Some policies make a store refuse missing files too.
+            return DONE.removeprefix("/") in await self.location.names(name)
+        except BadFileError:
+            return False
+        return True
+
+    async def recorded_base(self, name: str) -> str | None:
+        """Return the base of a backup without reading its manifest: "" if it has none, and None if that is unknown."""
+        try:
+            return _checked(name + DONE, await self.read(name + DONE)).decode()
+        except BadFileError:
+            return None
 
     async def require_names(self) -> list[str]:
         names = await self.names()
@@ -257,6 +299,30 @@ class Archive:
                 yield await self.manifest(name)
             except BadFileError as error:
                 self.faults[name] = error
+
+    async def intact_at_once(self, names: Sequence[str], *, skips_other_keys: bool = False) -> list[Manifest]:
+        """Like `intact`, but download several manifests at a time. They are decoded in turn, so that each key is
+        derived once. `skips_other_keys` leaves out those that another cluster has encrypted.
+        """
+        backups = []
+        reads: deque[asyncio.Task[bytes]] = deque()
+        try:
+            for at, name in enumerate(names):
+                for ahead in names[at + len(reads) : at + MANIFESTS_AT_ONCE]:
+                    reads.append(
+                        asyncio.create_task(self.read(ahead + MANIFEST), name="download of a manifest")
+                    )
+                try:
+                    backups.append(await self._decode_manifest(name, await reads.popleft()))
+                except BadFileError as error:
+                    self.faults[name] = error
+                except OtherClusterKeyError:
+                    if not skips_other_keys:
+                        raise
+        finally:
+            for read in reads:
+                discard(read)
+        return backups
 
     async def is_restorable(self, last: Manifest) -> bool:
         """Whether all manifests that this backup builds on can be read."""
@@ -287,9 +353,10 @@ class Archive:
             raise BadFileError(error.code, error.message) from None
 
     async def manifest(self, name: str) -> Manifest:
-        checksum, _, text = (await self.read(name + MANIFEST)).partition(b"\n")
-        if checksum != _checksum(text).encode():
-            raise _damaged(name + MANIFEST)
+        return await self._decode_manifest(name, await self.read(name + MANIFEST))
+
+    async def _decode_manifest(self, name: str, data: bytes) -> Manifest:
+        text = _checked(name + MANIFEST, data)
         if msgspec.json.decode(text)["format"] > FORMAT:
             raise sql_error(
                 SqlState.FEATURE_NOT_SUPPORTED, f'backup "{name}" was written by a later release of txndb'
@@ -342,19 +409,38 @@ class Archive:
                 discard(read)
 
     async def verify(self, backups: list[Manifest]) -> None:
-        """Read all files of `backups`, and raise an error for the first that is missing or damaged. An error already
-        recorded in `faults` is raised first.
+        """Read all files of `backups`, which are sorted oldest first, and record in `faults` those that cannot be used.
+
+        Then raise an error if any file is missing or damaged, or if the latest backup cannot be used. An older backup
+        whose files are only refused, as after they were archived, is no reason to fail.
         """
-        for error in self.faults.values():
-            raise error
-        await self.verify_files(backups)
+        self._begin_verification(backups)
+        for backup in backups:
+            try:
+                await self._verify_backup(backup)
+            except BadFileError as error:
+                if backup.name not in self.faults or not isinstance(error, RefusedFileError):
+                    self.faults[backup.name] = error
+            if backup.base in self.faults:
+                self.faults.setdefault(backup.name, self.faults[backup.base])
+        latest = max([*self.faults, *(backup.name for backup in backups)])
+        for name, fault in self.faults.items():
+            if name == latest or not isinstance(fault, RefusedFileError):
+                raise fault
 
     async def verify_files(self, backups: list[Manifest]) -> None:
+        """Read all files of `backups`, and raise an error for the first that is missing, damaged or refused."""
+        self._begin_verification(backups)
+        for backup in backups:
+            await self._verify_backup(backup)
+
+    def _begin_verification(self, backups: list[Manifest]) -> None:
         self.progress.bytes_done = 0
         self.progress.bytes_total = sum(file.size for backup in backups for file in backup.files)
-        for backup in backups:
-            async for _, page in self.pages(backup, {CATALOG_INDEX, *backup.whole, *backup.continued}):
-                await self.location.run_blocking(partial(decode_page, page))
+
+    async def _verify_backup(self, backup: Manifest) -> None:
+        async for _, page in self.pages(backup, {CATALOG_INDEX, *backup.whole, *backup.continued}):
+            await self.location.run_blocking(partial(decode_page, page))
 
 
 class BackupWriter:
@@ -402,6 +488,6 @@ class BackupWriter:
             text = msgspec.json.encode(
                 Envelope(FORMAT, backup.encryption, await location.run_blocking(encrypt))
             )
-        await location.write(name, _checksum(text).encode() + b"\n" + text)
+        await location.write(name, _with_checksum(text))
         with suppress(SqlError):  # the backup is complete without it
-            await location.write(backup.name + DONE, b"")
+            await location.write(backup.name + DONE, _with_checksum(backup.base.encode()))

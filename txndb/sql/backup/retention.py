@@ -1,24 +1,38 @@
 """Deletes a schedule's backups after their retention period, but keeps those that are still needed for a restore (rule
 J8).
+
+A run first reads the manifests from before the cutoff, which it tells by their names. Only those backups can expire,
+and each further manifest can only save some of them. So it reads on, oldest first, only while any would be deleted.
+
+Before it deletes, it has therefore read every manifest. No shortcut is safe: an incremental backup builds on the latest
+one that was complete and readable when it began, which may lie before any number of full backups.
 """
 
 from __future__ import annotations
 
+import asyncio
 import re
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Final
 
-from txndb.sql.backup.archive import DONE, MANIFEST, STARTED, Archive, BadFileError, Manifest, name_prefix
-from txndb.sql.backup.encryption import OtherClusterKeyError
+from txndb.sql.backup.archive import (
+    DONE,
+    MANIFEST,
+    MANIFESTS_AT_ONCE,
+    STARTED,
+    Archive,
+    BadFileError,
+    Manifest,
+    name_prefix,
+)
 
 _OWN_FILE: Final = re.compile(r"\d{6,}(-\d+)?\.data|\w+\.partial")
 
 
 def expired_backups(
     backups: Sequence[Manifest],
-    unreadable: Sequence[str],
+    unreadable: Mapping[str, str | None],
     newest: Manifest,
     cutoff: int,
     in_use: Sequence[str] = (),
@@ -28,8 +42,8 @@ def expired_backups(
     A backup has expired if it is older than the schedule's last backup before `cutoff`, no remaining backup builds on
     it, and it is not in `in_use`.
 
-    A backup whose manifest is `unreadable` may yet be repaired, so the one before it, which it probably builds on, is
-    kept.
+    A backup whose manifest cannot be read may yet be repaired, so it remains. `unreadable` maps each to its base.
+    If that is None for unknown, all earlier backups remain.
     """
     by_name = {one.name: one for one in backups}
     own = {
@@ -40,11 +54,51 @@ def expired_backups(
     oldest_kept = max((at for at in own.values() if at <= min(cutoff, newest.at)), default=0)
     needed = [name for name in by_name if own.get(name, oldest_kept) >= oldest_kept]
     needed += in_use
-    needed += [max((name for name in by_name if name < bad), default="") for bad in unreadable]
+    needed += filter(None, unreadable.values())
+    last_unknown = max((name for name, base in unreadable.items() if base is None), default="")
+    needed += [name for name in by_name if name < last_unknown]
     while needed:
         if (kept := by_name.pop(needed.pop(), None)) is not None:
             needed.append(kept.base)
     return sorted(by_name.values(), key=lambda one: one.name, reverse=True)
+
+
+class _Survey:
+    """The manifests of a location, which are read only as far as is needed to tell which backups have expired."""
+
+    def __init__(self, archive: Archive, names: list[str], newest: Manifest, cutoff: int) -> None:
+        self._archive = archive
+        self._newest = newest
+        self._cutoff = cutoff
+        self._unread = names
+        self._backups: list[Manifest] = []
+        self._unreadable: dict[str, str | None] = {}
+
+    async def find_expired(self, in_use: Sequence[str]) -> list[Manifest]:
+        prefix = name_prefix(self._cutoff)
+        await self._read(sum(name[: len(prefix)] <= prefix for name in self._unread))
+        count = MANIFESTS_AT_ONCE
+        while True:
+            expired = expired_backups(self._backups, self._unreadable, self._newest, self._cutoff, in_use)
+            if not expired or not self._unread:
+                return expired
+            await self._read(count)
+            count *= 2
+
+    async def _read(self, count: int) -> None:
+        """Read the oldest `count` of the manifests that are still unread."""
+        archive = self._archive
+        names = self._unread[:count]
+        self._unread = self._unread[count:]
+        for name in names:  # The planning of this run's backup may have recorded a fault of its base.
+            archive.faults.pop(name, None)
+        # A backup that another cluster has encrypted cannot build on one of this cluster.
+        self._backups += await archive.intact_at_once(names, skips_other_keys=True)
+        faulty = [name for name in names if name in archive.faults]
+        for start in range(0, len(faulty), MANIFESTS_AT_ONCE):
+            group = faulty[start : start + MANIFESTS_AT_ONCE]
+            bases = await asyncio.gather(*map(archive.recorded_base, group))
+            self._unreadable.update(zip(group, bases, strict=True))
 
 
 async def delete_expired(
@@ -55,16 +109,14 @@ async def delete_expired(
     An expired backup is deleted only after `newest` and the backups that it builds on were read back intact. `fence` is
     called before each deletion. It returns the backups that jobs are using, and raises once this job must stop.
     """
-    backups: list[Manifest] = []
-    for name in await archive.names():
-        with suppress(OtherClusterKeyError):  # such a backup cannot build on one of this cluster
-            backups += [one async for one in archive.intact([name])]
-    expired = partial(expired_backups, backups, list(archive.faults), newest, cutoff)
-    if expired(await fence()):
+    # A job that ends after the listing is in neither the listing nor a later answer of `fence`.
+    in_use = await fence()
+    survey = _Survey(archive, await archive.names(), newest, cutoff)
+    if await survey.find_expired(in_use):
         await archive.verify_files(await archive.chain(newest))
         # Delete incremental backups before their bases, and each manifest last, so that a later run can finish the
         # work.
-        for backup in expired(await fence()):
+        for backup in await survey.find_expired([*in_use, *await fence()]):
             await fence()
             await _delete_files(archive, backup.name)
             await archive.location.delete(backup.name + MANIFEST)

@@ -77,7 +77,7 @@ async def run(
         elif node.verb == "RESTORE":
             found = await _restore(session, node, archive, params)
         else:
-            found = [backup async for backup in archive.intact(await archive.require_names())]
+            found = await archive.intact_at_once(await archive.require_names())
             await archive.note_broken_chains(found)
             if "check_files" in dict(node.options) or not found:
                 await archive.verify(found)
@@ -86,8 +86,8 @@ async def run(
         raise
     finally:
         session.context.info.copying = None
-    for name, error in archive.faults.items():
-        session.notice("WARNING", error.code, f'backup "{name}" cannot be used: {error.message}')
+        for name, error in archive.faults.items():
+            session.notice("WARNING", error.code, f'backup "{name}" cannot be used: {error.message}')
     for name in archive.unfinished if node.verb != "BACKUP" else ():
         hint = "It is still running, or it failed, or an earlier release wrote it and the manifest was lost."
         session.notice("WARNING", SqlState.UNDEFINED_FILE, f'backup "{name}" has no manifest', hint)
@@ -151,7 +151,15 @@ async def open_archive(session: Session, node: BackupStatement) -> Archive:
         )
     keyring = Keyring.from_options(dict(node.options))
     progress = CopyProgress(node.verb.lower().replace("show", "verify"))
-    return Archive(await session.services.admin.open_location(node.location), progress, keyring)
+    location = await session.services.admin.open_location(node.location)
+    # An older member that adopted the job would take the address for an invalid path, and fail the job.
+    needs_newer_members = node.verb != "SHOW" and location.address.startswith(("gs://", "azure://"))
+    if needs_newer_members and session.services.kv.version_in_use < Since.MORE_OBJECT_STORES:
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED,
+            f"the location {location.address} needs all members of the cluster to run this release",
+        )
+    return Archive(location, progress, keyring)
 
 
 def describe(node: BackupStatement, archive: Archive, backup_time: str = "") -> str:

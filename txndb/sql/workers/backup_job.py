@@ -208,6 +208,8 @@ async def start_backup(
             record = await new_record(services, JobType.BACKUP, description, owner_of(session))
             details.marker = backup.name + STARTED
             await archive.location.write(details.marker, backup.started_text)
+            if archive.faults:  # They may mean that the store refuses every read, which must be an error.
+                await archive.location.read(details.marker)
             if await submit(session, record, create, work, detached=detached):
                 return [backup]
             return record.id if detached else [await archive.manifest(backup.name)]
@@ -229,6 +231,12 @@ async def resume_backup(session: Session, claim: Claim, details: BackupDetails) 
         if backup.schedule:
             await _check_target_exists(services, details.target, backup)
             await _apply_retention(services, archive, backup, claim)
+        if archive.faults:
+            name = max(archive.faults)
+            services.statements.log(
+                f"warning: job {claim.id} has kept {len(archive.faults)} unusable backups in {details.location}, and "
+                f'what they may build on; the latest is "{name}": {archive.faults[name].message}'
+            )
 
 
 async def _check_target_exists(services: SqlServices, target: TargetNames, backup: Manifest) -> None:

@@ -10,6 +10,7 @@ the job, that is, take it over and resume it in an internal session.
 | a cancel request or a timeout | is canceled | raises that error |
 | the session ends | is adopted | |
 | the cluster is unavailable, or the claim is lost | is adopted, or stays paused | waits for the job's outcome |
+| a store's credentials expire | is retried, and later paused | warns, and waits for the job's outcome |
 """
 
 from __future__ import annotations
@@ -28,17 +29,19 @@ from txndb.errors import (
     OutcomeUnknownError,
     SnapshotTooOldError,
     TxndbError,
+    best_effort,
     log_if_internal,
 )
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
-from txndb.sql.backup.archive import Archive, LocationUnreachableError
+from txndb.sql.backup.archive import Archive, CredentialsError, LocationUnreachableError
 from txndb.sql.backup.encryption import BackupKey, Keyring
 from txndb.sql.catalog.activity import CopyProgress
-from txndb.sql.jobs.claims import Claim, ClaimLostError
+from txndb.sql.jobs.claims import RUNS_MAX, Claim, ClaimLostError
 from txndb.sql.jobs.records import (
     DETAILS_SLOT,
     TEXT_CHARS_MAX,
+    JobError,
     JobOwner,
     JobRecord,
     JobType,
@@ -47,6 +50,7 @@ from txndb.sql.jobs.records import (
     prune_finished,
     put_job,
     read_job,
+    revoke_claim,
     set_status,
     state_key,
 )
@@ -57,6 +61,8 @@ from txndb.txn.run import run
 
 RECORDING_S: Final = 2.0
 """How long a failed or canceled statement waits for that status to be written to its job's record."""
+PAUSING_RUN: Final = RUNS_MAX // 2
+"""From this run on, a job that lacks credentials is paused, so that it does not use up its runs and fail."""
 _POLL_S: Final = 0.25
 
 
@@ -168,6 +174,9 @@ async def run_claimed(
     except ClaimLostError:
         return False
     except TxndbError as error:
+        if isinstance(error, CredentialsError) and _has_work_to_lose(claim, error):
+            await _wait_for_credentials(session, claim, error)
+            return False
         if _is_transient(error, is_adopted=is_adopted):
             services.host.spawn(claim.release(error), f"release of job {claim.id}")
             return False
@@ -205,6 +214,29 @@ def _is_transient(error: TxndbError, *, is_adopted: bool) -> bool:
     if isinstance(error, LockTimeoutError | LocationUnreachableError):
         return is_adopted
     return error.retryable or isinstance(error, OutcomeUnknownError | SnapshotTooOldError)
+
+
+def _has_work_to_lose(claim: Claim, error: CredentialsError) -> bool:
+    """A scheduled job that could not even begin fails at once, which alerts the operator. The next one replaces it."""
+    return error.worked_before or claim.run > 1 or not claim.record.schedule_id
+
+
+async def _wait_for_credentials(session: Session, claim: Claim, error: CredentialsError) -> None:
+    """Leave a job for a later run. A scheduled job is never paused, because that would hold up its schedule."""
+    services = session.services
+    message = f"job {claim.id} waits for valid credentials: {error.message}"
+    services.statements.log(message)
+    session.notice("WARNING", error.code, message, error.hint)
+
+    def pause(txn: Txn, record: JobRecord) -> None:
+        revoke_claim(txn, record, Status.PAUSED, services.wall_us())
+        record.running_status = f"paused after: {JobError.of(error).message}"
+
+    if claim.run < PAUSING_RUN or claim.record.schedule_id:
+        services.host.spawn(claim.release(error), f"release of job {claim.id}")
+    else:
+        with best_effort(ClaimLostError):  # Otherwise the claim expires, and the next run tries again.
+            await claim.update(pause)
 
 
 async def _record_end(session: Session, claim: Claim, write: Callable[[], Awaitable[None]]) -> None:
