@@ -18,6 +18,7 @@ _CREDENTIAL_CODES: Final = (
     "InvalidAccessKeyId",
     "SignatureDoesNotMatch",
     "AuthenticationFailed",
+    "AuthorizationFailure",
 )
 _UNREADABLE_OBJECT_CODES: Final = ("BlobArchived", "BlobBeingRehydrated", "KMS.")
 """These concern one object, like the status 403, with which S3 answers for an archived one."""
