@@ -272,7 +272,7 @@ def test_addresses_have_one_canonical_form_and_no_options(cloud, monkeypatch):
 
 @pytest.mark.process
 @pytest.mark.breadth(reason="The gate checks the locations and the jobs separately, without a process.")
-def test_a_node_backs_up_with_its_identity_and_resumes_a_job_with_a_new_token(cloud, tmp_path):
+def test_a_node_backs_up_with_its_identity_and_resumes_jobs_with_a_new_token(cloud, tmp_path):
     path = tmp_path / "credentials"
     path.write_text(TOKENS["s3"].format("sesame-static"))
     options = ["--cloud-identity", "--cloud-credentials-file", str(path)]
@@ -280,6 +280,10 @@ def test_a_node_backs_up_with_its_identity_and_resumes_a_job_with_a_new_token(cl
     def expire_during_backup(_method, name):
         if name.endswith(".data"):
             cloud.expired.add("sesame-static")
+
+    def expire_until_the_node_waits(_method, name):
+        has_waited = f"job {job_id + 1} waits" in cluster.nodes[0].log_path.read_text()
+        return (400, "ExpiredToken") if "/000001" in name and not has_waited else None
 
     with (
         LocalCluster(tmp_path / "cluster", 1, options) as cluster,
@@ -297,7 +301,9 @@ def test_a_node_backs_up_with_its_identity_and_resumes_a_job_with_a_new_token(cl
         path.write_text(TOKENS["s3"].format("sesame-new"))
         assert rows(conn, f"SHOW JOB WHEN COMPLETE {job_id}")[0][4] == "succeeded"
         conn.execute("DROP TABLE t")
+        cloud.refusal = expire_until_the_node_waits
         conn.execute("RESTORE TABLE t FROM LATEST IN 's3://bucket/s'")
+        assert cluster.nodes[0].log_path.read_text().count(f"job {job_id + 1} waits") == 1
         assert rows(conn, "TABLE t") == [(1,)]
     logs = cluster.nodes[0].log_path.read_text()
     assert "waits for valid credentials" in logs and "sesame" not in f"{logs} {job}"

@@ -39,7 +39,7 @@ The test needs them to compile the patterns that are built at run time.
 """
 EXEMPT = {
     "sql.types.lazy_regexes.LazyPattern": "It compiles single characters of a user's pattern, and timed lookarounds.",
-    "server.disk.s3._check_environment": "It reads only the node's environment.",
+    "server.disk.bucket_clients._check_variables": "It reads only the node's environment.",
     "sim.recording._DRAWN_FROM_STATE": "It reads only the simulator's events.",
     "sim.recording._Observer": "It reads only the simulator's events.",
     "sql.types.datetime.interval._ISO_PART": "The length of the text is limited first.",

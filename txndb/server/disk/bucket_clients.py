@@ -261,7 +261,7 @@ STORE_KINDS: Final = (
         # obstore hides the URL of a request to STS. The others are those of EC2's, ECS's and EKS's services.
         token_request=re.compile(
             r"Generic S3 error: (Error performing \w+ (REDACTED |https?://[^/ ]+/"
-            r"(latest/(api/token|meta-data/)|v[12]/credentials))|Failed to read .*token file)"
+            r"(latest/(api/token|meta-data/)|v[12]/credentials))|Failed to read (EKS )?token file)"
         ),
         create_client=_create_s3_client,
     ),
