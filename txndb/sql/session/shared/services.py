@@ -184,15 +184,7 @@ class SqlServices:
         self.random = random
         self.random_bytes = random_bytes
         self.virtual = virtual
-        for function in (
-            *sequence_functions(),
-            *notification_functions(),
-            *advisory_functions(),
-            *sleep_functions(),
-            *session_functions(),
-            *self.configuration_files.functions(),
-        ):
-            self.virtual.register_function(function)
+        self._register_functions()
         self.sessions = Sessions()
         budget.holders = self.sessions.here
         self.lease_waiters: set[asyncio.Task[Any] | None] = set()
@@ -248,6 +240,17 @@ class SqlServices:
         node restarted.
         """
         self.last_session = 0
+
+    def _register_functions(self) -> None:
+        for function in (
+            *sequence_functions(),
+            *notification_functions(),
+            *advisory_functions(),
+            *sleep_functions(),
+            *session_functions(),
+            *self.configuration_files.functions(),
+        ):
+            self.virtual.register_function(function)
 
     def shared(self, kind: type[T]) -> T:
         """Return the node's only instance of a class, and create it at the first call.
