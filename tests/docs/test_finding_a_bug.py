@@ -54,7 +54,9 @@ def copy_shop(project, directory, monkeypatch):
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "shop.settings" if project == "django_shop" else "")
 
 
-@pytest.mark.parametrize("project", WEB_TESTS)
+@pytest.mark.parametrize(
+    "project", only_in_gate(["django_shop"], WEB_TESTS, reason="The gate explores FastAPI in other tests.")
+)
 def test_guide_finds_the_race_in_a_web_application(tmp_path, monkeypatch, project):
     copy_shop(project, tmp_path, monkeypatch)
     tests = WEB_TESTS[project].rstrip().removesuffix(")") + ", operations=1, shrink_runs=0)"

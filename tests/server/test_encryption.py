@@ -10,7 +10,6 @@ from contextlib import closing
 import pytest
 
 import txndb
-from tests.support.breadth import only_in_gate
 from tests.support.encrypted_disks import count_in_image, mounted_image, new_key, write_keys
 from tests.support.waiting import wait_until
 from txndb.errors import StoreError
@@ -59,12 +58,10 @@ def read_data(directory):
 
 
 @pytest.mark.process
-@pytest.mark.parametrize(
-    "variant",
-    only_in_gate(
-        ["encrypted"], ["encrypted", "plain", "sqlite"], reason="They repeat the search as controls."
-    ),
+@pytest.mark.breadth(
+    reason="The gate checks that the directory is encrypted, and this that nothing lies outside it."
 )
+@pytest.mark.parametrize("variant", ["encrypted", "plain", "sqlite"])
 def test_raw_image_has_no_row_text_from_logs_tables_spills_or_columnar_copies(tmp_path, variant):
     options = ["--limit=statement_memory_bytes=1MB", "--limit=write_buffer_bytes=64kB"]
     if variant != "plain":

@@ -240,6 +240,7 @@ def test_thread_of_the_setup_that_only_polls_tests_nothing(world):
         world.explore(lambda: threading.Thread(target=poll).start(), [lambda: world.wait(0.1)], seeds=1)
 
 
+@pytest.mark.breadth(reason="It shrinks for many runs.")
 def test_shrinking_counts_runs_and_says_when_it_stops_early(world, monkeypatch):
     def fails_in_the_end(conn):
         assert conn.execute("UPDATE counter SET n = n + 1 RETURNING n").fetchone() < (4,)
