@@ -381,3 +381,19 @@ def test_older_definition_goes_on_testing_the_fields_of_nested_rows() -> None:
         assert await rows(session, "INSPECT TABLE older") == []
 
     run_async(run())
+
+
+@pytest.mark.parametrize("child_type", ["numeric(6, 2)", "int"])
+@pytest.mark.parametrize(("new_key", "error"), [("1.001", "23503"), ("2", "")])
+def test_cascade_that_rounds_back_to_the_old_key_leaves_no_orphan(child_type, new_key, error):
+    async def scenario():
+        session = await Database().session()
+        await outcome(
+            session,
+            f"""CREATE TABLE p (k numeric PRIMARY KEY); CREATE TABLE c (k {child_type} REFERENCES p ON UPDATE CASCADE);
+            INSERT INTO p VALUES (1); INSERT INTO c TABLE p""",
+        )
+        assert ((await outcome(session, f"UPDATE p SET k = {new_key}")).error or "") == error
+        assert await rows(session, "SELECT count(*) FROM c JOIN p USING (k)") == [(1,)]
+
+    run_async(scenario())

@@ -72,6 +72,16 @@ async def lock_removed_keys(reference: Reference, removed: RemovedKeys, x: ExecC
         txn.put_all(dict.fromkeys(existence_keys[piece.start : piece.stop]))
 
 
+def _may_round(reference: Reference) -> bool:
+    """Return whether a child's column may be unable to hold the exact value of its parent's."""
+    child_columns = map(reference.child.table.column_at, reference.columns)
+    parent_columns = map(reference.parent.table.column_at, reference.parent_columns)
+    return any(
+        (own.type_oid, own.typmod) != (other.type_oid, other.typmod)
+        for own, other in zip(child_columns, parent_columns, strict=True)
+    )
+
+
 class ReferentialAction:
     """The ON DELETE or the ON UPDATE clause of a foreign key."""
 
@@ -81,6 +91,10 @@ class ReferentialAction:
         self.kind = reference.desc.on_update if on_update else reference.desc.on_delete
         self.writes = self.kind not in (NO_ACTION, RESTRICT)
         self.search = ChildSearch(catalog, reference)
+        self._may_write_removed_key = self.kind == SET_DEFAULT or (
+            on_update and self.kind == CASCADE and _may_round(reference)
+        )
+        """Whether a child may keep its key, because that is the default, or what the new key is rounded to."""
         self._fires_without_rows = self.writes and any(
             not trigger.for_each_row for trigger in reference.child.table.triggers
         )
@@ -110,7 +124,7 @@ class ReferentialAction:
             return
         if self.writes:
             await self._change_children(removed, new, x, cache)
-        if not self.writes or self.kind == SET_DEFAULT:  # The default may be the very key that was removed.
+        if not self.writes or self._may_write_removed_key:
             key = await self.referenced_key(removed, x, cache, may_be_replaced=self.kind != RESTRICT)
             if (
                 key is not None
