@@ -38,9 +38,10 @@ def seconds_to_find(name: str, driver: str, start: int) -> float:
 @click.option("--starts", default=10, help="The number of starting seeds for each bug.")
 @click.option("--seeds", default=200, help="The number of seeds for each corrected program.")
 @click.option("--driver", default="txndb", type=click.Choice(["txndb", *SESSIONS]))
-def main(first: int, starts: int, seeds: int, driver: str) -> None:
+@click.option("--bug", "bugs", multiple=True, default=list(BUGS), type=click.Choice(list(BUGS)))
+def main(first: int, starts: int, seeds: int, driver: str, bugs: tuple[str, ...]) -> None:
     is_met = True
-    for name in BUGS:
+    for name in bugs:
         times_s = [seconds_to_find(name, driver, start) for start in range(first, first + starts)]
         hits = sum(seconds <= GOAL_S for seconds in times_s)
         is_met &= hits >= GOAL_SHARE * starts

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from time import sleep
+from time import sleep as nap
 
 import pytest
 from sqlalchemy import text
@@ -276,3 +277,9 @@ def test_clocks_continue_in_the_next_run(world):
 def test_real_lock_is_still_a_lock_for_a_client(world):
     lock = threading.Lock()
     assert world.run(lambda: isinstance(lock, threading.Lock)) == [True]
+
+
+def test_sleep_that_was_imported_under_another_name_is_virtual(world):
+    began_s = world.now_s
+    world.run(lambda: nap(0.2))
+    assert world.now_s - began_s >= 0.2

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from types import ModuleType
 from typing import Any, Final
 
+from txndb.testing.clients import is_application
 from txndb.testing.virtual import clocks, event_loop, locks, polling, threads
 from txndb.testing.virtual.scheduler import current_scheduler
 
@@ -24,7 +25,7 @@ _NAMES: Final = frozenset(
         *("select", "poll", "new_event_loop", "urandom", "_urandom"),
     )
 )
-"""The names under which modules hold the replaced functions. Conditions and queues wait through `_allocate_lock`."""
+"""The names under which libraries hold the replaced functions. The application's modules may use any other."""
 _REAL_URANDOM: Final = os.urandom
 _INHERITED: Final = object()
 
@@ -91,7 +92,8 @@ def virtual_stdlib() -> Iterator[Patches]:
     with _PATCHES.in_use() as patches:
         for module in [module for module in list(sys.modules.values()) if type(module) is ModuleType]:
             namespace: dict[str, Any] = vars(module)
-            for name in _NAMES & namespace.keys():
+            is_own = is_application(str(namespace.get("__file__") or "<built-in>"))
+            for name in list(namespace) if is_own else _NAMES & namespace.keys():
                 if replacement := _REPLACEMENTS.get(id(namespace[name])):
                     patches.replace(module, name, replacement)
         for owner, name, method in (*threads.METHODS, *polling.METHODS):
