@@ -292,3 +292,5 @@ class Since:
     """The extension pg_cron, with the members in its descriptor and the job records of its runs (rules J12 to J15)."""
     STATEMENT_HISTORY: Final = 22
     """Consoles ask each other for the statement statistics and lock waits of a period."""
+    MORE_OBJECT_STORES: Final = 22
+    """Jobs and schedules may have a location in Google Cloud Storage or Azure Blob Storage."""

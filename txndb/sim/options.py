@@ -148,8 +148,9 @@ MISTAKE_SHARE: Final = 0.06
 JOB: Final = "job"
 """The operator action that starts a background job and disrupts its node (`txndb.sim.operators.jobs`)."""
 JOB_SHARE: Final = 0.1
+CRON_SHARE: Final = 0.06
 CRON: Final = "cron"
-"""The operator action that disrupts a run of pg_cron (`txndb.sim.operators.cron_jobs`). Only scenes have it."""
+"""The operator action that disrupts a run of pg_cron (`txndb.sim.operators.cron_jobs`)."""
 SUBSCRIPTION: Final = "subscription"
 SUBSCRIPTION_SHARE: Final = 0.08
 STREAM: Final = "stream"
@@ -178,6 +179,7 @@ LONG_TABLES: Final = "unique-ids"
 It always uses the default page size, because with small pages a scan would take so long that the versions it reads are
 garbage-collected.
 """
+SLOW_DISK_LEASE_US: Final = 5_000_000
 RACE_LEASE_US: Final = 2_000_000
 """The catalog lease duration in runs with DDL races. A race lasts as long as a catalog lease, so longer leases would
 allow only one race per run.
@@ -688,6 +690,8 @@ def _suit_application(options: WorldOptions, rng: Random, request: Request) -> W
         first_version=max(options.first_version, Since.METADATA_LOCKS - 1),
         postgres18=rng.random() < 0.5 and options.first_version == BINARY_VERSION,
         outcome_ttl_us=OUTCOME_TTL_US,
+        # Two slow syncs can outlast the rest of a shorter lease.
+        catalog_lease_us=max(options.catalog_lease_us, SLOW_DISK_LEASE_US if options.io.slow else 0),
         stresses=tuple(name for name in ("few_probes", "pieces", "slow_leases") if rng.random() < 0.3),
         validate_every_event=False,
     )
@@ -766,6 +770,15 @@ _FEATURES: Final = (
     ),
     Feature(_RARE_STREAM, None, _add_rare_faults, needs_sql=False),
     # A replication slot feeds a copy of a second bank.
+    Feature(
+        CRON,
+        CRON_SHARE,
+        with_action(CRON, weight=1),
+        DATABASE,
+        since=Since.CRON,
+        needs_real_time=True,
+        only_if=lambda options: LATE_WRITE not in options.database_kinds and options.workload != APPLICATION,
+    ),
     Feature(
         "options/stream",
         STREAM_SHARE,
