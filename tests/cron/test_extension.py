@@ -86,6 +86,23 @@ def test_grants_on_the_tables_give_no_way_to_run_as_another_role():
 
 
 @breadth
+def test_foreign_key_cannot_make_the_extension_fire_the_triggers_of_a_user():
+    world = cluster_with_cron()
+    world.at(
+        1,
+        "GRANT REFERENCES ON ALL TABLES IN SCHEMA cron TO alice",
+        "GRANT CREATE ON SCHEMA public TO alice",
+    )
+    world.at(1, AS_ALICE, "CREATE TABLE notes (id bigint REFERENCES cron.job ON DELETE RESTRICT)")
+    for sql in (
+        "CREATE TABLE more (id bigint REFERENCES cron.job ON DELETE CASCADE)",
+        "ALTER TABLE notes ADD FOREIGN KEY (id) REFERENCES cron.job_run_details ON DELETE SET NULL",
+        "ALTER TABLE notes ADD FOREIGN KEY (id) REFERENCES cron.job_schedule ON UPDATE CASCADE",
+    ):
+        assert sqlstate_of(world, AS_ALICE, sql) == "0A000", sql
+
+
+@breadth
 def test_members_are_dropped_only_with_the_extension():
     world = cluster_with_cron()
     world.at(

@@ -1,7 +1,8 @@
 """Extensions whose members are stored like users' objects, and are created by a script. Only pg_cron is one.
 
 The extension's descriptor lists its members. They are dropped with it and not otherwise, and keep their structure:
-nodes read and write pg_cron's tables as root, so a user's trigger on them would run with root's privileges.
+nodes read and write pg_cron's tables as root, so a user's trigger on them would run with root's privileges. So would
+a trigger on a user's table that the action of a foreign key changes.
 """
 
 from __future__ import annotations
@@ -71,7 +72,9 @@ def _check_only_installation(c: DdlContext) -> None:
 
 
 def check_members_stay(c: DdlContext, before: Catalog) -> None:
-    """Raise an error if the statement has dropped or restructured a member of an extension that remains."""
+    """Raise an error if the statement has dropped or restructured a member of an extension that remains, or has made
+    one the cause of a foreign key's action.
+    """
     extension = c.catalog.tracking(None).extension(c.info.database_id, CRON.name)
     if extension is None:
         return
@@ -80,6 +83,19 @@ def check_members_stay(c: DdlContext, before: Catalog) -> None:
         new = c.catalog.descriptors.get(member_id)
         if old is not None and old is not new:
             _check_member(extension, old, new)
+    for _, changed in c.changes_since(before):
+        if isinstance(changed, TableDesc):
+            _check_foreign_keys(extension, changed)
+
+
+def _check_foreign_keys(extension: ExtensionDesc, table: TableDesc) -> None:
+    for key in table.foreign_keys:
+        if key.table_id in extension.member_ids and not {key.on_delete, key.on_update} <= {"a", "r"}:
+            raise FeatureNotSupportedError(
+                f'foreign key "{key.name}" cannot have an action, because it references a table of extension '
+                f"{extension.name}",
+                hint="Use NO ACTION or RESTRICT.",
+            )
 
 
 def _check_member(extension: ExtensionDesc, old: Descriptor, new: Descriptor | None) -> None:
