@@ -1,12 +1,17 @@
 """SIGHUP and `pg_reload_conf()` make nodes read their certificates and rules again."""
 
+import os
 import signal
-from contextlib import closing
+import subprocess
+import sys
+from contextlib import closing, suppress
 
+import msgspec
 import pytest
 
 import txndb
 from tests.support.waiting import wait_until
+from txndb.server.main import ReadyInfo
 from txndb.tools.keyring import Keyring
 from txndb.tools.localcluster import LocalCluster
 
@@ -36,3 +41,38 @@ def test_nodes_survive_sighup_and_report_files_that_they_cannot_use(tmp_path):
             warnings = str(connection.notices)
         assert "node 1: " in warnings and "node 2: " in warnings and "keeping the previous rules" in warnings
         txndb.connect(second.url).close()
+
+
+@pytest.mark.process
+@pytest.mark.breadth(reason="The gate checks SIGHUP on a running node, and this starts further processes.")
+@pytest.mark.parametrize("processes", [1, 2])
+def test_sighup_does_not_disturb_a_stopping_node(tmp_path, processes):
+    with LocalCluster(tmp_path, 1, [f"--processes={processes}"]) as cluster:
+        (node,) = cluster.nodes
+        node.begin_stopping()
+        while node.is_running:
+            node.send_signal(signal.SIGHUP)
+            with suppress(subprocess.TimeoutExpired):
+                node.process.wait(0.002)
+        assert node.stop() == 0
+        assert "Traceback" not in node.log_path.read_text()
+
+
+@pytest.mark.process
+@pytest.mark.breadth(reason="It starts a process for a rare order of events.")
+def test_node_whose_terminal_closes_while_it_starts_goes_on(tmp_path):
+    ready_file = tmp_path / "ready.json"
+    command = [sys.executable, "-m", "txndb.server", "start", "--store=memory", f"--ready-file={ready_file}"]
+    command += [f"--{listener}=127.0.0.1:0" for listener in ("sql", "rpc", "http")]
+    window, terminal = os.openpty()
+    environment = os.environ | {"PYTHONUNBUFFERED": ""}
+    with subprocess.Popen(command, stdout=terminal, stderr=terminal, env=environment) as process:
+        try:
+            os.close(terminal)
+            os.close(window)
+            wait_until(lambda: ready_file.exists() or process.poll() is not None)
+            ready = msgspec.json.decode(ready_file.read_bytes(), type=ReadyInfo)
+            txndb.connect(ready.sql_url).close()
+        finally:
+            process.terminate()
+    assert process.returncode == 0

@@ -9,7 +9,7 @@ from __future__ import annotations
 import gc
 import signal
 import sys
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
@@ -20,6 +20,7 @@ from txndb.server.lazygroup import Commands, LazyGroup
 
 if TYPE_CHECKING:
     from txndb.server.config import ServerConfig
+    from txndb.server.main import ReadyInfo
 
 GC_THRESHOLDS: Final = (50_000, 4, 250)
 """A collection of the middle generation visits at most 250,000 objects, which takes about 0.1 s."""
@@ -274,6 +275,11 @@ def start(
         fail(message, code)
 
 
+def _announce(ready: ReadyInfo) -> None:
+    with suppress(OSError):  # The node goes on after its terminal has hung up.
+        click.echo(ready.line())
+
+
 def _run(config: ServerConfig, processes: int | None) -> tuple[int, str]:
     from txndb.server.disk.machinedir import MachineDir
     from txndb.server.main import run_node
@@ -282,8 +288,8 @@ def _run(config: ServerConfig, processes: int | None) -> tuple[int, str]:
     if path is not None and config.store != "memory" and (processes != 1 or MachineDir(path).exists()):
         from txndb.server.supervisor import run_machine
 
-        return run_machine(config, processes, lambda ready: click.echo(ready.line()))
-    return run_node(config, lambda ready: click.echo(ready.line()))
+        return run_machine(config, processes, _announce)
+    return run_node(config, _announce)
 
 
 @click.group(cls=LazyGroup, commands_by_name=COMMANDS)

@@ -29,7 +29,8 @@ import signal
 import socket
 import sys
 import time
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -525,7 +526,32 @@ async def serve(
     if config.stop_with_stdin:
         stop_at_end_of_input(loop, asked_to_stop)
     process = NodeProcess(config, parent)
-    loop.add_signal_handler(signal.SIGHUP, process.reload)
+    with handling_sighup(process.reload):
+        await _run_until_stopped(process, announce, asked_to_stop)
+
+
+@contextmanager
+def handling_sighup(reload: Callable[[], None]) -> Iterator[None]:
+    """Call `reload` in the running loop after each SIGHUP, and restore the previous handler at the end.
+
+    A handler of the loop's own would still run while the loop closes, and then give way to the default action, which
+    kills the process.
+    """
+    loop = asyncio.get_running_loop()
+    previous = signal.signal(signal.SIGHUP, lambda _number, _frame: loop.call_soon_threadsafe(reload))
+    signal.siginterrupt(
+        signal.SIGHUP, False
+    )  # The system calls of the engine's threads must not fail with EINTR.
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGHUP, previous)
+
+
+async def _run_until_stopped(
+    process: NodeProcess, announce: Callable[[ReadyInfo], None], asked_to_stop: asyncio.Event
+) -> None:
+    loop = asyncio.get_running_loop()
     starting = loop.create_task(process.start())
     stopping = loop.create_task(asked_to_stop.wait())
     await asyncio.wait({starting, stopping}, return_when=asyncio.FIRST_COMPLETED)
@@ -536,7 +562,7 @@ async def serve(
     try:
         announce(await starting)
         tune_interpreter()
-        heap = loop.create_task(trim_heap(config.memory_bytes or default_memory_bytes()))
+        heap = loop.create_task(trim_heap(process.config.memory_bytes or default_memory_bytes()))
         garbage = loop.create_task(collect_old_garbage())
         retired = loop.create_task(process.retired())
         await asyncio.wait({stopping, retired}, return_when=asyncio.FIRST_COMPLETED)
@@ -593,7 +619,18 @@ def run_service(
         return EXIT_CANNOT_START, f"cannot start: {e.strerror or e}{f': {e.filename}' if e.filename else ''}"
     finally:
         os.umask(umask)
+        _discard_unwritable_output()
     return EXIT_OK, ""
+
+
+def _discard_unwritable_output() -> None:
+    """Drop what is buffered for a terminal that has hung up. Otherwise Python would exit with the code 120."""
+    for stream in filter(None, (sys.stdout, sys.stderr)):
+        try:
+            stream.flush()
+        except OSError:
+            with open(os.devnull, "wb") as null:
+                os.dup2(null.fileno(), stream.fileno())
 
 
 def explain(error: TxndbError) -> str:

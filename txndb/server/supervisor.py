@@ -43,6 +43,7 @@ from txndb.server.main import (
     EXIT_INTERRUPTED,
     ReadyInfo,
     bind,
+    handling_sighup,
     join_address,
     run_service,
     stop_at_end_of_input,
@@ -160,7 +161,6 @@ class Supervisor:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._on_signal)
-        loop.add_signal_handler(signal.SIGHUP, self._reload)
         if self._config.stop_with_stdin:
             stop_at_end_of_input(loop, self._stop)
         stopping = loop.create_task(self._stop.wait())
@@ -193,7 +193,7 @@ class Supervisor:
             for worker in started:
                 worker.release()
 
-    def _reload(self) -> None:
+    def reload(self) -> None:
         for worker in self._workers:
             worker.reload()
 
@@ -356,7 +356,8 @@ def run_machine(
         assert config.data_dir is not None
         directory = MachineDir(config.data_dir)
         supervisor = Supervisor(config, directory, processes or max(usable_cores(), len(directory.stored())))
-        await supervisor.serve(announce)
+        with handling_sighup(supervisor.reload):
+            await supervisor.serve(announce)
         has_failed = supervisor.has_failed
 
     # `Reception` needs a loop that starts to read a connection only after `connection_made`.

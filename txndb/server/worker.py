@@ -11,6 +11,7 @@ import asyncio
 import gc
 import os
 import pickle
+import signal
 import socket
 import sys
 from contextlib import nullcontext, suppress
@@ -101,6 +102,7 @@ async def _attach(pg: PgServer, client: socket.socket, kind: bytes) -> None:
 
 
 def main() -> int:
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # It has an effect only while the node runs.
     number, config, serves_http, gc_thresholds = pickle.load(sys.stdin.buffer)
     gc.set_threshold(*gc_thresholds)
     environment.log_prefix = f"process {number}: "
