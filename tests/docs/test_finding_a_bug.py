@@ -36,14 +36,7 @@ def assert_prints(directory, tests, expected):
     assert "connection 1" not in output, "a connection was not attributed to its client"
 
 
-@pytest.mark.parametrize(
-    "step",
-    only_in_gate(
-        ("README", "lost update", "fixed"),
-        TUTORIAL_STEPS,
-        reason="The gate finds a deadlock and a fault's effect among the planted bugs.",
-    ),
-)
+@pytest.mark.parametrize("step", TUTORIAL_STEPS)
 def test_tutorial_step_has_the_described_result(tmp_path, step):
     assert_prints(tmp_path, *TUTORIAL_STEPS[step])
 

@@ -9,7 +9,6 @@ from random import Random
 import msgspec
 import pytest
 
-from tests.support.breadth import only_in_gate
 from tests.support.sim.network import Net
 from txndb.cluster.options import RaftOptions
 from txndb.sim.machine.network import Link, NetworkOptions
@@ -106,19 +105,7 @@ def undisturbed() -> tuple[WorldOptions, str]:
     return options, first
 
 
-FAULTS_IN_GATE = (
-    "clock_jump clog corrupt full isolate kill lose one_way pause power reset rot slow stall sync_error"
-)
-
-
-@pytest.mark.parametrize(
-    "kind",
-    only_in_gate(
-        FAULTS_IN_GATE.split(),
-        sorted(FAULTS),
-        reason="It tests the simulator, and the gate runs one fault of each family.",
-    ),
-)
+@pytest.mark.parametrize("kind", sorted(FAULTS))
 def test_every_fault_changes_the_network_traffic(
     kind: str, undisturbed: tuple[WorldOptions, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

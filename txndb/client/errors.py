@@ -165,6 +165,7 @@ _BY_CLASS: Final[dict[str, type[DatabaseError]]] = {
 _LATER_CONDITIONS: Final = {
     "invalid_argument_for_xquery": [SqlState.INVALID_ARGUMENT_FOR_XQUERY],
     "transaction_timeout": [SqlState.TRANSACTION_TIMEOUT],
+    "datum_version_mismatch": [SqlState.DATUM_VERSION_MISMATCH],
     "file_name_too_long": [SqlState.FILE_NAME_TOO_LONG],
 }
 """The conditions that PostgreSQL has added since version 15."""
