@@ -9,6 +9,7 @@
 | `pgbench` | running pgbench and other load generators |
 | `processor` | the processor time of other processes |
 | `transactions` | the pgbench, sysbench and TPC-C workloads |
+| `application` | clients without a retry loop, which observe failovers |
 | `simple_queries` | a client that does not prepare its statements |
 | `delay` | a proxy that imitates the network between hosts |
 | `counted_node` | a node that counts its messages and calls, for `ledger.py` |

@@ -66,7 +66,11 @@ class Population:
         self._now = f"{datetime.now(UTC):%Y-%m-%d %H:%M:%S}"
 
     def load(self) -> None:
-        """Replace the tables."""
+        """Replace the tables, and analyze them."""
+        self.load_without_statistics()
+        self._connection.execute(f"ANALYZE {', '.join(TABLES)}".encode())
+
+    def load_without_statistics(self) -> None:
         connection = self._connection
         draw = self._draw
         connection.execute(f"DROP TABLE IF EXISTS {', '.join(TABLES)}".encode())
@@ -83,7 +87,6 @@ class Population:
         fill(connection, "bench_item", items)
         for warehouse in range(1, self._scale.warehouses + 1):
             self._load_warehouse(warehouse)
-        connection.execute(f"ANALYZE {', '.join(TABLES)}".encode())
 
     def _load_warehouse(self, warehouse: int) -> None:
         draw = self._draw

@@ -17,6 +17,8 @@ from txndb.tools.tpcc.inputs import DISTRICTS, Inputs, Scale
 _DISTRICT: Final = "d_w_id = $1 AND d_id = $2"
 _CUSTOMER: Final = "c_w_id = $1 AND c_d_id = $2 AND c_id = $3"
 _LINES: Final = "ol_w_id = $1 AND ol_d_id = $2 AND ol_o_id = $3"
+_NOW: Final = "CAST(CURRENT_TIMESTAMP AS timestamp)"
+"""This means LOCALTIMESTAMP, which CockroachDB 19.2 lacks."""
 _TAKE_STOCK: Final = """UPDATE bench_stock
     SET s_quantity = s_quantity - $3 + CASE WHEN s_quantity - $3 >= 10 THEN 0 ELSE 91 END,
         s_ytd = s_ytd + $3, s_order_cnt = s_order_cnt + 1, s_remote_cnt = s_remote_cnt + $4
@@ -26,7 +28,7 @@ _STATEMENTS: Final = {
     "take_order_id": f"""UPDATE bench_district SET d_next_o_id = d_next_o_id + 1 WHERE {_DISTRICT}
         RETURNING d_next_o_id - 1, d_tax""",
     "discount": f"SELECT c_discount, c_last, c_credit FROM bench_customer WHERE {_CUSTOMER}",
-    "add_order": "INSERT INTO bench_order VALUES ($1, $2, $3, $4, LOCALTIMESTAMP, NULL, $5, $6)",
+    "add_order": f"INSERT INTO bench_order VALUES ($1, $2, $3, $4, {_NOW}, NULL, $5, $6)",
     "add_new_order": "INSERT INTO bench_new_order VALUES ($1, $2, $3)",
     "price": "SELECT i_price, i_name, i_data FROM bench_item WHERE i_id = $1",
     **{f"take_stock_{district}": _TAKE_STOCK.format(district) for district in range(1, DISTRICTS + 1)},
@@ -42,7 +44,7 @@ _STATEMENTS: Final = {
             c_zip, c_phone, c_since, c_credit_lim, c_discount, c_balance""",
     "note_bad_credit": f"""UPDATE bench_customer SET c_data = left($4 || c_data, 500) WHERE {_CUSTOMER}
         RETURNING left(c_data, 200)""",
-    "add_history": "INSERT INTO bench_payment_history VALUES ($1, $2, $3, $4, $5, LOCALTIMESTAMP, $6, $7)",
+    "add_history": f"INSERT INTO bench_payment_history VALUES ($1, $2, $3, $4, $5, {_NOW}, $6, $7)",
     "balance": f"SELECT c_balance, c_first, c_middle, c_last FROM bench_customer WHERE {_CUSTOMER}",
     "last_order": """SELECT o_id, o_entry_d, o_carrier_id FROM bench_order
         WHERE o_w_id = $1 AND o_d_id = $2 AND o_c_id = $3 ORDER BY o_id DESC LIMIT 1""",
@@ -53,7 +55,7 @@ _STATEMENTS: Final = {
     "remove_new_order": "DELETE FROM bench_new_order WHERE no_w_id = $1 AND no_d_id = $2 AND no_o_id = $3",
     "set_carrier": """UPDATE bench_order SET o_carrier_id = $4 WHERE o_w_id = $1 AND o_d_id = $2 AND o_id = $3
         RETURNING o_c_id""",
-    "deliver_lines": f"UPDATE bench_order_line SET ol_delivery_d = LOCALTIMESTAMP WHERE {_LINES} RETURNING ol_amount",
+    "deliver_lines": f"UPDATE bench_order_line SET ol_delivery_d = {_NOW} WHERE {_LINES} RETURNING ol_amount",
     "charge": f"""UPDATE bench_customer SET c_balance = c_balance + $4, c_delivery_cnt = c_delivery_cnt + 1
         WHERE {_CUSTOMER}""",
     "next_order_id": f"SELECT d_next_o_id FROM bench_district WHERE {_DISTRICT}",
