@@ -99,6 +99,58 @@ def test_uncommitted_analyze_is_visible_only_to_the_planner():
     run_async(work())
 
 
+PLAIN = "CREATE TABLE t (k int, email text)"
+PARTITIONED = f"{PLAIN} PARTITION BY LIST (k)"
+PARTITION = "CREATE TABLE part PARTITION OF t DEFAULT"
+WITHHOLD = "ALTER TABLE t ALTER email SET STATISTICS 0"
+FILL = "INSERT INTO t SELECT g, 'secret' || least(g, 6) FROM generate_series(1, 9) g"
+WITHHOLDING_SCRIPTS = {
+    "later partition": [PARTITIONED, WITHHOLD, PARTITION, FILL],
+    "attached partition of a partition": [
+        PARTITIONED,
+        WITHHOLD,
+        f"{PARTITION} PARTITION BY LIST (k)",
+        "CREATE TABLE leaf (email text, k int)",
+        "ALTER TABLE part ATTACH PARTITION leaf DEFAULT",
+        FILL,
+    ],
+    "parent": [PARTITIONED, PARTITION, "ALTER TABLE part ALTER email SET STATISTICS 0", FILL],
+    "inheritance child": [PLAIN, WITHHOLD, FILL, "CREATE TABLE c () INHERITS (t)", "INSERT INTO c TABLE t"],
+    "index expression": [PARTITIONED, WITHHOLD, PARTITION, "CREATE INDEX ON t (lower(email))", FILL],
+    "index on the whole row": [
+        PLAIN,
+        WITHHOLD,
+        "CREATE FUNCTION f(t) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT $1.email'",
+        "CREATE INDEX ON t ((f(t) || k::text))",
+        FILL,
+    ],
+    "extended statistics": [PLAIN, WITHHOLD, "CREATE STATISTICS s ON k, email FROM t", FILL],
+    "changed type": [PLAIN, WITHHOLD, FILL, "ALTER TABLE t ALTER email TYPE varchar(9) USING lower(email)"],
+    "earlier analysis": [PLAIN, "CREATE INDEX ON t (lower(email))", FILL, "ANALYZE t", WITHHOLD],
+}
+
+
+@pytest.mark.parametrize("case", WITHHOLDING_SCRIPTS)
+def test_statistics_target_of_zero_keeps_the_values_of_a_column_out_of_all_statistics(case):
+    async def work():
+        example = Example()
+        await example.run(*WITHHOLDING_SCRIPTS[case], "ANALYZE")
+        assert b"secret" not in b"".join(example.statistics.cache.columns.values())
+        assert (await example.planned()).columns[0].distinct, "the other column must have statistics"
+
+    run_async(work())
+
+
+def test_partition_with_its_own_statistics_target_keeps_its_values():
+    async def work():
+        example = Example()
+        own_target = "ALTER TABLE part ALTER email SET STATISTICS 10"
+        await example.run(PARTITIONED, WITHHOLD, PARTITION, own_target, FILL, "ANALYZE")
+        assert b"secret" in b"".join(example.statistics.cache.columns.values())
+
+    run_async(work())
+
+
 @pytest.mark.parametrize(
     ("text", "shown"),
     [

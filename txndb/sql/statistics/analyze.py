@@ -1,4 +1,8 @@
-"""Analyzes a table: samples its rows, and computes the distributions of its columns and index expressions."""
+"""Analyzes a table: samples its rows, and computes the distributions of its columns and index expressions.
+
+Statistics reach every node, whatever a table's zone is. A statistics target of 0 therefore does more than in
+PostgreSQL, where it only skips the column: no result of an analysis lists that column's values (`_without_values`).
+"""
 
 from __future__ import annotations
 
@@ -11,8 +15,9 @@ from msgspec.structs import replace
 
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import interruptible, yield_point
-from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, recorded
-from txndb.sql.catalog.inheritance import storage_tables_of
+from txndb.sql.catalog.definitions import nodes_of
+from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, holds_index_expression, recorded
+from txndb.sql.catalog.inheritance import hierarchy_of, parents_of, storage_tables_of
 from txndb.sql.catalog.parameters import STORAGE_PARAMETERS
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.table import Row
@@ -69,9 +74,11 @@ async def analyze(
         own = await analyzer.run([table], "n_distinct")
     if table.strategy or table.child_ids:
         inherited = await analyzer.run(storage_tables_of(catalog, table), "n_distinct_inherited")
+    own_records = _merged(table, earlier.own, own.records) if own else []
+    inherited_records = _merged(table, earlier.inherited, inherited.records) if inherited else []
     columns = Distributions(
-        _merged(table, earlier.own, own.records) if own else [],
-        _merged(table, earlier.inherited, inherited.records) if inherited else [],
+        _without_values(table, own_records, _withheld_names(catalog, [table])),
+        _without_values(table, inherited_records, _withheld_names(catalog, hierarchy_of(catalog, table))),
     )
     counted = own or inherited
     assert counted is not None
@@ -84,6 +91,45 @@ def _merged(table: TableDesc, old: list[ColumnRecord], new: list[ColumnRecord]) 
     """Merge new and earlier statistics. As in PostgreSQL, skipped columns and empty tables keep the earlier ones."""
     columns = keyed_columns(table)
     return list({record.key: record for record in (*old, *new) if record.key in columns}.values())
+
+
+def _withheld_names(catalog: Catalog, tables: list[TableDesc]) -> set[str]:
+    """Return the names of the columns whose statistics target is 0 in one of the tables.
+
+    A column without a target follows its parents, because a new partition does not copy their targets.
+    """
+    withheld: set[str] = set()
+    for table in tables:
+        names = _withheld_names(catalog, parents_of(catalog, table))
+        for column in table.columns:
+            target = recorded(column).get("attstattarget", -1) if column.recorded else -1
+            if target == 0:
+                names.add(column.name)
+            elif target > 0:
+                names.discard(column.name)
+        withheld |= names
+    return withheld
+
+
+def _without_values(table: TableDesc, records: list[ColumnRecord], names: set[str]) -> list[ColumnRecord]:
+    """Remove the common values and histograms of the named columns, and of the index expressions that read them."""
+    columns = keyed_columns(table)
+    return [
+        replace(record, common_values=[], common_frequencies=[], histogram=[])
+        if names and not names.isdisjoint(_source_names(table, columns[record.key]))
+        else record
+        for record in records
+    ]
+
+
+def _source_names(table: TableDesc, column: ColumnDesc) -> list[str]:
+    """Return the names of the columns that an index expression reads, or else the column's own name."""
+    if column.generated is None or not holds_index_expression(column):
+        return [column.name]
+    tree = column.generated.tree
+    if tree is None or any(node.kind == "row" for node in nodes_of(tree)):
+        return [one.name for one in table.columns]  # The expression may read the whole row.
+    return [table.column_at(position).name for position in column.generated.own_columns]
 
 
 class _Result(NamedTuple):
