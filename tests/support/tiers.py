@@ -7,6 +7,11 @@ Recorded costs never move a test out of the gate. If they exceed its budget, a c
 cutoff as high as the budget allows. It is stored, so a test's tier depends neither on the machine nor on which other
 modules are collected. Tests outside `make test` get the marker `slow`. A test without a record gets `unrecorded`, and
 counts as free, so that a new test runs at once.
+
+`make test` requires each section of the compared statements in one protocol mode, one simulator seed under faults,
+three real nodes that lose their leader, and each module's cheapest test, unless that costs over half a second.
+`tests/suite/test_tiers.py` checks that the quick tests cover every package, that the gate runs every unmarked test, and
+that `make release-check` runs the rest. The budgets do not include collection, or the fixtures of a whole session.
 """
 
 from __future__ import annotations

@@ -1,4 +1,15 @@
-"""Checks that every transaction that failed with a conflict has a cause documented in docs/reference/isolation.md."""
+"""Checks that every transaction that failed with a conflict has a cause documented in docs/reference/isolation.md.
+
+These causes are accepted:
+
+- For 40001, another transaction overlapped it. At the weaker levels, one of the two is a migration or serializable. If
+  all run at READ COMMITTED, a function must have met a newer table.
+- For a 40001 that reports a concurrent update, PostgreSQL fails too. Or another transaction has committed a write, and
+  either the case is a documented difference of REPEATABLE READ or the replay has diverged before.
+- For 55P03, the statement has NOWAIT, and another transaction was open.
+- For 40P01, the level is not SERIALIZABLE. PostgreSQL deadlocks too, a migration overlapped, or two statements other
+  than COMMIT were waiting.
+"""
 
 from __future__ import annotations
 

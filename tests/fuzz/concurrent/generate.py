@@ -1,6 +1,11 @@
 """Generates a random script of interleaved SQL sessions from a seed.
 
-There are few rows, and each seed uses only a few kinds of statements, so that the sessions often conflict.
+There are few rows, and each seed uses only a few kinds of statements, so that the sessions often conflict. Some
+statements pause on an advisory lock after they have taken their snapshot.
+
+All sessions of a seed use the same isolation level, except that one may use another level beside sessions under
+snapshot isolation. Serializable seeds also draw `txndb.reader_yield_after`, and fail if a transaction that only reads
+is aborted. Every fifth seed comes from `late_reads.py`. With `--colocated`, odd seeds make one table a reference table.
 """
 
 from __future__ import annotations

@@ -1,4 +1,28 @@
-"""Decides whether txndb's replies to concurrent sessions are correct, by the rules in docs/development/testing.md."""
+"""Decides whether txndb's replies to concurrent sessions are correct.
+
+A seed fails if a statement gets XX000, a session never finishes, or a constraint is violated at the end. Otherwise,
+PostgreSQL has to give the same rows, command tags, errors and final state in one of these replays:
+
+- At SERIALIZABLE, the transactions run one after another, in some order that respects real time.
+- At READ COMMITTED, the statements run in the same interleaving. Where PostgreSQL waits for a lock, txndb must have
+  waited too. The same holds at REPEATABLE READ, beside which a session at another level is replayed at READ COMMITTED.
+- A statement that waited, and may have started again, is sent at some later moment before it ended in txndb. If no
+  order fits, one UPDATE or DELETE in a block first locks the rows that match its condition, because a restart keeps its
+  row locks.
+- A migration runs as a whole at its commit. A foreign key may be created earlier if another transaction outlasts that
+  commit. The first plain queries of a READ COMMITTED block beside it may run outside of that block (rule Y7).
+- A change of the primary key may be sent as late as its commit if children refer to another key, because only
+  PostgreSQL makes those children wait.
+- SKIP LOCKED beside an open transaction is restricted to the keys that it returned, so skipping too many rows goes
+  unnoticed.
+- If only PostgreSQL waits before a constraint violation, or before DO NOTHING skips a duplicate, it has to give that
+  reply both if the open transactions commit and if they roll back.
+
+A search gives up after 400 replays. The seed then counts as unjudged, and is shrunk and reported like a failure.
+
+A transaction that loses a conflict is left out of the replay, as is one that rolls back beside a migration. The error
+needs a cause, which `conflicts.py` looks for.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,18 @@
 """Runs the differential SQL fuzzer: `python -m tests.fuzz.differential --seeds 1-500`.
 
 The exit status is 1 if txndb and PostgreSQL give different results.
+
+Where SQL leaves a result unspecified, the tester either avoids the case or accepts every permitted result:
+
+- Rows are compared as a multiset unless ORDER BY names all columns.
+- If a statement has several errors, in rows, constraints, definitions or dates, both servers must fail with errors of
+  the expected classes.
+- Sequences may have gaps, so they are used only through `nextval`, `currval`, `lastval`, `setval` and RESTART.
+- `queries.py` covers LIMIT and equal values, `calls.py` conditions that need not be evaluated, and `dml.py` and
+  `graphs.py` the order in which rows are checked against a constraint.
+
+With `--txndb` or `--postgres`, the tester creates and drops a database on that server. `--sharded` leaves out the
+graphs of foreign keys, and `--exchanges` runs over split and co-located tables.
 """
 
 from __future__ import annotations

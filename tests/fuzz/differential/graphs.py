@@ -1,5 +1,9 @@
 """A mode of the differential fuzzer that draws graphs of foreign keys, and statements whose effects spread in them.
 
+A graph may have several keys on a column, self-references, cycles, composite keys that are indexed in part, partitions,
+and triggers that log what they see or write. Its statements delete rows, shift keys, and give freed keys to other rows
+with MERGE and ON CONFLICT.
+
 Every table has the same columns, and values with which any foreign key between them holds. The effect of a statement
 depends on the order of its rows, which SQL leaves open. PostgreSQL is therefore made to read all rows in primary key
 order, as txndb does: it may use only index scans, and gets an index of its own for each foreign key.

@@ -1,4 +1,9 @@
-"""Sessions on a real in-memory node, for tests of the SQL layer."""
+"""Sessions on a real in-memory node, for tests of the SQL layer.
+
+The node runs on the test's event loop, with real locks, leases and Raft. Automatic ANALYZE and garbage collection are
+off, and `run_async` makes scans return pages of 256 rows. A younger transaction waits for an older one's locks, so a
+test that wants a transaction to lose a conflict first calls `older_transaction`.
+"""
 
 from __future__ import annotations
 

@@ -2,7 +2,20 @@
 
 A grammar says nothing about names and types, so few of its sentences are valid. The tester therefore starts from plain
 examples, which it parses into derivations. It then changes a derivation step by step as the grammar allows, and keeps
-each step that PostgreSQL accepts.
+each step that PostgreSQL accepts. Each place that takes an expression gets NULL, a constant, a parameter, a PL/pgSQL
+variable, a subquery and an outer column.
+
+Each case runs in a transaction that is rolled back. After DML, the tester compares the tables. After DDL, it also
+compares the catalog, the values of stored expressions, and random writes. It treats these differences specially:
+
+- If PostgreSQL's own result changes with the order of the stored rows, the plan, or one more sort key, it is counted as
+  left open by SQL. So is an error in an expression that PostgreSQL does not need, outside CASE and COALESCE.
+- txndb gets a sample of the statements that PostgreSQL refuses. It may accept them, but must not miss a violated
+  constraint or have an internal error.
+- A difference that the manual documents is listed in `known_differences.py`, and the run counts it.
+
+A run ends with what it never compared, and with the operands that PostgreSQL refuses in a place. Only statements that
+succeed on both servers count as compared.
 
     productions.py    reads the grammar, and lists its productions and the places that take an expression
     derivations.py    parses a statement into the productions that it uses, and writes it again

@@ -2,7 +2,8 @@
 
 A search of the source cannot find these, because a field may be read for one form of a statement and forgotten for
 another. So this check runs statements and traces their reads. It takes the examples, gives each optional part the
-values that it has in other examples, and runs each result that has a new combination of fields.
+values that it has in other examples, and runs each result that has a new combination of fields. A read that can
+only refuse the statement does not count. This module lists the exceptions with their reasons.
 
     python -m tests.fuzz.differential.grammar.unread_fields
 """
