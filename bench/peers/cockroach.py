@@ -84,9 +84,8 @@ class Cockroach:
     def _leaseholder(self, table: str) -> int:
         """Return the number of the node that has the lease of a table's last range. Each node has one store."""
         store = self._value_of(f"SELECT lease_holder FROM [SHOW RANGES FROM TABLE {table}]")
-        own_store = (
-            "SELECT store_id FROM crdb_internal.kv_store_status WHERE node_id = crdb_internal.node_id()"
-        )
+        own_store = """SELECT store_id FROM crdb_internal.kv_store_status
+            WHERE node_id = (SELECT max(node_id) FROM crdb_internal.node_runtime_info)"""
         return next(number for number in range(NODES) if self._value_of(own_store, number) == store)
 
     @contextmanager

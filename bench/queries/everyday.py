@@ -40,7 +40,7 @@ TABLES = f"""
     CREATE TABLE visits (id bigserial PRIMARY KEY, customer bigint, page varchar(40), at timestamptz);
     CREATE TABLE answers (id int PRIMARY KEY, words tsvector);
     CREATE INDEX ON answers USING gin (words);
-    INSERT INTO customers SELECT g, 'c' || g, g / 4.0, jsonb_build_object('plan', g % 7, 'region', g % 100)
+    INSERT INTO customers SELECT g, 'c' || g::text, g / 4.0, jsonb_build_object('plan', g % 7, 'region', g % 100)
         FROM generate_series(1, {CUSTOMERS}) g;
     INSERT INTO tickets SELECT g, 1 + g % {CUSTOMERS}, CASE WHEN g % 10 = 0 THEN 'open' ELSE 'closed' END,
         repeat(md5(g::text), 4), timestamptz '2025-01-01 00:00Z' + g * interval '61.5 s'
@@ -111,7 +111,7 @@ OPERATIONS = {
         "SELECT * FROM tickets ORDER BY opened DESC LIMIT 20 OFFSET %s"
     ),
     "search in 2,000 jsonb values": statements(
-        "SELECT count(*) FROM customers WHERE profile @> jsonb_build_object('region', %s / 20)"
+        "SELECT count(*) FROM customers WHERE profile @> jsonb_build_object('region', mod(%s, 100))"
     ),
     "ranked text search": statements(
         f"SELECT id, ts_rank(words, q) FROM answers, to_tsquery('simple', 'w' || mod(%s, {WORDS})) q"
