@@ -162,19 +162,19 @@ def format_time(time_us: int) -> str:
     return f"{text}.{str(SECOND_US + micro)[1:].rstrip('0')}" if micro else text
 
 
-def format_timestamp(stamp_us: int) -> str:
-    """ISO text of a TIMESTAMP."""
+def format_timestamp(stamp_us: int, offset: str = "") -> str:
+    """ISO text of a TIMESTAMP. The text of a zone's offset goes between the time and the era."""
     if stamp_us == INFINITY:
         return "infinity"
     if stamp_us == MINUS_INFINITY:
         return "-infinity"
-    days, rest = divmod(stamp_us, DAY_US)
-    date_text = _cached_date(days)
-    if date_text.endswith("BC"):
-        return f"{date_text[:-3]} {format_time(rest)} BC"
-    return f"{date_text} {format_time(rest)}"
+    date_text = _cached_date(stamp_us // DAY_US)
+    if date_text[-1] == "C":
+        return f"{date_text[:-3]} {format_time(stamp_us % DAY_US)}{offset} BC"
+    return f"{date_text} {format_time(stamp_us % DAY_US)}{offset}"
 
 
+@lru_cache(maxsize=256)
 def format_offset(seconds_east: int) -> str:
     """A zone offset as in ISO output: +00, +05:30, -00:44:30."""
     sign = "+" if seconds_east >= 0 else "-"
@@ -188,16 +188,10 @@ def format_offset(seconds_east: int) -> str:
 
 def format_timestamptz(stamp_us: int, zone: Zone) -> str:
     """ISO text of a TIMESTAMPTZ in a zone."""
-    if stamp_us in _INFINITIES:
-        return format_timestamp(stamp_us)
-    if zone.fixed == 0:
-        local = format_timestamp(stamp_us)
-        offset = "+00"
-    else:
-        seconds = zone.offset_at(stamp_us)
-        local = format_timestamp(stamp_us + seconds * SECOND_US)
-        offset = format_offset(seconds)
-    return f"{local[:-3]}{offset} BC" if local.endswith("BC") else local + offset
+    if zone.fixed == 0 or stamp_us in _INFINITIES:
+        return format_timestamp(stamp_us, "+00")
+    seconds = zone.offset_at(stamp_us)
+    return format_timestamp(stamp_us + seconds * SECOND_US, format_offset(seconds))
 
 
 def to_zone(stamp_us: int, zone: Zone) -> int:
