@@ -25,8 +25,10 @@ from txndb.releases.versions import RELEASE
 PAGE = ROOT / "docs" / "performance.md"
 DETAILS_PAGE = ROOT / "docs" / "architecture" / "measurements.md"
 OUTPUTS = ROOT / "build" / "bench"
+PROGRAMS = ("sysbench", "haproxy", "micromamba")
 BENCHMARKS = {
     "continuity": "cluster/continuity.py --rounds 4",
+    "peers": "peers/compare.py",
     "hosts": "transactions/hosts.py",
     "ratios": "transactions/ratios.py select insert update hot tpcb transfer oltp_read_write-committed",
     "scaleout": "cluster/scaleout.py --workloads tenants keys",
@@ -60,8 +62,8 @@ UNPUBLISHED = {
 def describe_setup() -> str:
     """Return a sentence about the machine and the programs, or exit if a program is missing."""
     server = program("postgres")
-    if server is None or program("pgbench") is None or shutil.which("sysbench") is None:
-        raise SystemExit("The benchmarks need PostgreSQL 15's server, pgbench and sysbench.")
+    if server is None or program("pgbench") is None or not all(map(shutil.which, PROGRAMS)):
+        raise SystemExit(f"The benchmarks need PostgreSQL 15's server, pgbench, {', '.join(PROGRAMS)}.")
     postgres_version = subprocess.check_output([server, "--version"], text=True).split()[2]
     model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text("utf-8"))
     processor = model[1] if model else platform.machine()

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from functools import partial
-from statistics import fmean, median
+from statistics import fmean, geometric_mean
 from typing import NamedTuple
 
 import txndb
@@ -226,7 +226,7 @@ def main() -> None:
         for size, rounds in zip(options.nodes, compare_sizes(name, options), strict=True):
             per_node.append([one.capacity / size for one in rounds])
             efficiency = f"{ratio_of(per_node[-1], per_node[0]):.2f}" if len(per_node) > 1 else "–"
-            transaction_ms, imbalance, capacity = map(median, zip(*rounds, strict=True))
+            transaction_ms, imbalance, capacity = map(geometric_mean, zip(*rounds, strict=True))
             print(
                 f"| {WORKLOADS[name][0]} | {size} | {transaction_ms:.1f} | {imbalance:.2f} "
                 f"| {capacity:,.0f} | {efficiency} |",

@@ -12,7 +12,7 @@ import sys
 import time
 from collections.abc import Callable
 from random import Random
-from statistics import fmean
+from statistics import geometric_mean
 
 import psycopg
 from psycopg.rows import TupleRow
@@ -161,8 +161,10 @@ def main() -> None:
     lines = ["| Operation | txndb, ms | PostgreSQL, ms | Ratio |", "|---" * 4 + "|"]
     for name, (ours_ms, theirs_ms) in costs.items():
         ratio = ratio_of(ours_ms, theirs_ms)
-        missed = " **missed**" if fmean(ours_ms) > RATIO_MAX * fmean(theirs_ms) else ""
-        lines.append(f"| {name} | {fmean(ours_ms):.2f} | {fmean(theirs_ms):.2f} | {ratio:.2f}{missed} |")
+        missed = " **missed**" if geometric_mean(ours_ms) > RATIO_MAX * geometric_mean(theirs_ms) else ""
+        lines.append(
+            f"| {name} | {geometric_mean(ours_ms):.2f} | {geometric_mean(theirs_ms):.2f} | {ratio:.2f}{missed} |"
+        )
     mean = mean_ratio_of(costs.values())
     text = "\n".join([*lines, f"| geometric mean | | | {format_ratio(mean, MEAN_RATIO_MAX)} |"]) + "\n"
     print(text)

@@ -11,7 +11,7 @@ import argparse
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from statistics import median
+from statistics import geometric_mean
 
 from bench.support.clusters import temporary_cluster
 from bench.support.delay import delayed
@@ -99,7 +99,7 @@ def measure(options: argparse.Namespace) -> Results | None:
             seconds = options.seconds * (TPCC_ROUND_FACTOR if workload.is_tpcc else 1)
             rates = rates_in_turns(workload, sides, clients, options.rounds, seconds)
             results[name, clients] = rates
-            print(name, clients, [round(median(side)) for side in rates], file=sys.stderr, flush=True)
+            print(name, clients, [round(geometric_mean(side)) for side in rates], file=sys.stderr, flush=True)
         for urls in sides:
             check_tpcc(urls[0])
         return results
@@ -114,13 +114,13 @@ def format_results(results: Results) -> str:
     for (name, clients), rates in results.items():
         share = ratio_of(rates[1], rates[0])
         missed = " **missed**" if name in ("update", "transfer") and share.mean < SHARE_AT_1_MS_MIN else ""
-        cells = " | ".join(f"{median(side):,.0f}" for side in rates)
+        cells = " | ".join(f"{geometric_mean(side):,.0f}" for side in rates)
         lines.append(
             f"| {WORKLOADS[name].title} | {clients} | {cells} | {share:.2f}{missed} "
             f"| {ratio_of(rates[1], rates[-1]):.2f} |"
         )
-    alone_ms = 1000 / median(results["update", 1][2])
-    together_ms = 1000 * CLIENTS / median(results["update", CLIENTS][2])
+    alone_ms = 1000 / geometric_mean(results["update", 1][2])
+    together_ms = 1000 * CLIENTS / geometric_mean(results["update", CLIENTS][2])
     missed = " **missed**" if together_ms > WAIT_AT_10_MS_MAX * alone_ms else ""
     lines += [
         "",

@@ -6,7 +6,7 @@ import time
 from collections import Counter
 from contextlib import ExitStack
 from functools import partial
-from statistics import median
+from statistics import geometric_mean
 
 import psycopg
 
@@ -71,7 +71,7 @@ def main() -> None:
         for title, statement in WORKLOADS.items():
             one, two = alternate(urls, ROUNDS, partial(throughput, statement))
             print(
-                f"| {title} | {median(one):,.0f} | {median(two):,.0f} | {ratio_of(two, one):.2f} |",
+                f"| {title} | {geometric_mean(one):,.0f} | {geometric_mean(two):,.0f} | {ratio_of(two, one):.2f} |",
                 flush=True,
             )
 

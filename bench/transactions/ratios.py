@@ -12,7 +12,7 @@ import argparse
 import os
 import shutil
 import sys
-from statistics import median
+from statistics import geometric_mean
 from typing import NamedTuple
 
 from bench.support.clusters import pids_of, temporary_cluster
@@ -80,7 +80,7 @@ def compare(case: Case, urls: list[str], peer: str, options: argparse.Namespace)
     ratio = ratio_of(ours, theirs)
     missed = " **missed**" if ratio.mean < (case.goal or 0) else ""
     return (
-        f"| {workload.title} | {case.clients} | {median(ours):,.0f} | {median(theirs):,.0f} "
+        f"| {workload.title} | {case.clients} | {geometric_mean(ours):,.0f} | {geometric_mean(theirs):,.0f} "
         f"| {ratio:.2f}{missed} | {case.goal or '–'} |"
     )
 
@@ -89,7 +89,7 @@ def ratios(cases: list[Case], options: argparse.Namespace) -> str | None:
     """Return the table of results, or None if PostgreSQL is not installed."""
     lines = [
         f"Three nodes, {os.cpu_count()} cores, clients on the same machine; "
-        f"{options.rounds} rounds of {options.seconds} s, with median rates and 95 % intervals.",
+        f"{options.rounds} rounds of {options.seconds} s, with geometric means and 95 % intervals.",
         "",
         "| Workload | Clients | txndb, /s | PostgreSQL, /s | Ratio | Goal |",
         "|---" * 6 + "|",
@@ -133,7 +133,7 @@ def run_sustained_load(name: str, minutes: int, range_size: str | None) -> None:
             sides, 60 // TURN_S, lambda urls, _: run(workload, urls, CLIENTS, TURN_S).per_second
         )
     print(
-        f"then {median(ours):,.0f}/s, and a new cluster {median(theirs):,.0f}/s: "
+        f"then {geometric_mean(ours):,.0f}/s, and a new cluster {geometric_mean(theirs):,.0f}/s: "
         f"{ratio_of(ours, theirs):.2f} (goal {STEADY_MIN})"
     )
 
