@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from tests.support.breadth import only_in_gate
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.errors import RetryError, TxndbError
 from txndb.sql import bridge
@@ -204,7 +205,9 @@ def replies_under_snapshot_isolation(seed, layout, gateway, setting):
 
 
 @pytest.mark.parametrize("gateway", [LEASEHOLDER, OTHER_NODE], ids=["local", "remote"])
-@pytest.mark.parametrize("layout", LAYOUTS)
+@pytest.mark.parametrize(
+    "layout", only_in_gate(["split"], LAYOUTS, reason="The gate compares the other layouts at SERIALIZABLE.")
+)
 def test_random_writes_under_snapshot_isolation_meet_the_conflicts_of_the_general_executor(
     layout, gateway, outcomes
 ):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from tests.support.breadth import only_in_gate
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.identity import IDENTITY_KEY
 from txndb.errors import SqlError, StoreError
@@ -127,7 +128,12 @@ def test_cluster_version_upgrade_fails_if_a_node_joined_meanwhile(monkeypatch: p
         world.run(first.version._raise(1))
 
 
-@pytest.mark.parametrize("delay_us", [0, 2_000, 4_000, 7_000, 12_000])
+@pytest.mark.parametrize(
+    "delay_us",
+    only_in_gate(
+        [2_000, 7_000], [0, 2_000, 4_000, 7_000, 12_000], reason="The gate cuts the power at two times."
+    ),
+)
 def test_power_loss_during_catalog_migration_preserves_views_and_indexes(monkeypatch, delay_us):
     world, begun, migrate = releases(4, 4, 4), [], compat.migrate
     monkeypatch.setattr(compat, "migrate", lambda c: (begun.append(world.loop.now_us), migrate(c)))

@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.breadth import only_in_gate
 from tests.support.client.pytest_run import run_pytest
 
 
@@ -47,9 +46,8 @@ def copy_shop(project, directory, monkeypatch):
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "shop.settings" if project == "django_shop" else "")
 
 
-@pytest.mark.parametrize(
-    "project", only_in_gate(["django_shop"], WEB_TESTS, reason="The gate explores FastAPI in other tests.")
-)
+@pytest.mark.breadth(reason="The gate explores web applications in other tests.")
+@pytest.mark.parametrize("project", WEB_TESTS)
 def test_guide_finds_the_race_in_a_web_application(tmp_path, monkeypatch, project):
     copy_shop(project, tmp_path, monkeypatch)
     tests = WEB_TESTS[project].rstrip().removesuffix(")") + ", operations=1, shrink_runs=0)"

@@ -143,6 +143,7 @@ def test_sqlite_directory_that_has_lost_its_record_gets_it_back(tmp_path):
 
 @pytest.mark.old_releases
 @pytest.mark.process
+@pytest.mark.breadth(reason="The last release does not change, and the gate checks the directory's marker.")
 def test_last_release_refuses_a_sqlite_directory_and_changes_nothing(tmp_path):
     extract(LAST_RELEASE, tmp_path, "txndb")
     DataDir.open(tmp_path / "data", "sqlite").close()
@@ -212,6 +213,7 @@ def start_node(cluster, store):
 
 
 @pytest.mark.process
+@pytest.mark.breadth(reason="The gate compares the engines with each other, and recovers both.")
 def test_nodes_of_both_engines_form_one_cluster(tmp_path):
     with closing(LocalCluster(tmp_path, 0)) as cluster:
         first = start_node(cluster, "sqlite")

@@ -86,9 +86,9 @@ def explorer_of(monkeypatch):
 @pytest.mark.parametrize(
     "name",
     only_in_gate(
-        ("flask, psycopg pool", "fastapi, sqlalchemy, psycopg2", "fastapi, sqlalchemy, asyncpg"),
+        ("flask, psycopg pool", "fastapi, sqlalchemy, asyncpg"),
         APPLICATIONS,
-        reason="The gate explores one application for each driver.",
+        reason="The gate explores one application with threads, and one with asyncio.",
     ),
 )
 def test_lost_update_is_found_with_its_lines_and_repeats_from_its_seed(explorer_of, name):

@@ -22,7 +22,9 @@ from txndb.testing.explore.shortening import shorten
 from txndb.testing.world import SimulatedCluster
 
 PROGRAMS = only_in_gate(
-    ("write skew", "lock order", "side effect"), BUGS, reason="The gate explores three of these programs."
+    ("lock order", "side effect"),
+    BUGS,
+    reason="The gate explores the tutorial's bugs, and two of these programs.",
 )
 
 

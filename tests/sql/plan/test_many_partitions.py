@@ -64,6 +64,7 @@ async def add_days(session, days, tables=("orders", "lines"), style="plain"):
 @pytest.mark.parametrize(
     "style", only_in_gate(["attached"], STYLES, reason="The gate counts one way to make partitions.")
 )
+@pytest.mark.breadth(reason="It checks a cost at two sizes. The gate compares the results.")
 def test_first_execution_makes_as_many_calls_with_ten_times_the_partitions(style):
     async def calls_of_new_statements(session, prefix):
         """Return the least count of each statement, because background work is counted too."""
