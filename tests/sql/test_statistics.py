@@ -7,6 +7,7 @@ from txndb.sql.catalog.statistics import UNKNOWN_TABLE
 from txndb.sql.session.shared.redaction import fingerprint
 from txndb.sql.session.shared.statement_stats import Statements
 from txndb.sql.statistics import sampling
+from txndb.sql.statistics.store import read_columns
 
 
 class Example:
@@ -137,6 +138,41 @@ def test_statistics_target_of_zero_keeps_the_values_of_a_column_out_of_all_stati
         await example.run(*WITHHOLDING_SCRIPTS[case], "ANALYZE")
         assert b"secret" not in b"".join(example.statistics.cache.columns.values())
         assert (await example.planned()).columns[0].distinct, "the other column must have statistics"
+
+    run_async(work())
+
+
+@pytest.mark.parametrize(("table", "inherited"), [("t", True), ("part", False)])
+def test_restored_statistics_omit_the_values_of_a_column_whose_target_is_zero(table, inherited):
+    async def work():
+        example = Example()
+        restore = f"""SELECT pg_restore_attribute_stats(
+            'schemaname', 'public', 'relname', '{table}', 'attname', 'email', 'inherited', {inherited},
+            'null_frac', 0.5::real, 'histogram_bounds', '{{secret1,secret2}}',
+            'most_common_vals', '{{secret3}}', 'most_common_freqs', '{{0.25}}'::real[])"""
+        await example.run(PARTITIONED, WITHHOLD, PARTITION, restore)
+        restored = (await example.statistics.reading()).catalog.table(100, table)
+        found = example.statistics.cache.distributions(restored.id, None)
+        (record,) = found.inherited if inherited else found.own
+        assert (record.null_fraction, record.histogram, record.common_values) == (0.5, [], [])
+
+    run_async(work())
+
+
+def test_analysis_that_began_before_the_target_became_zero_stores_no_values():
+    async def work():
+        example = Example()
+        statistics = example.statistics
+        await example.run(PLAIN, "CREATE INDEX dropped ON t (lower(email))", FILL)
+        table = await example.table()
+        late, _ = await statistics.analyze(await statistics.reading(), table, 100, automatic=True)
+        await example.run(WITHHOLD, "DROP INDEX dropped", "ANALYZE t")
+        statistics.cache.add(table.id, late)
+        await statistics.store([table.id])
+        (stored,) = await read_columns((await statistics.reading()).view, [table.id])
+        assert b"secret" in late.columns and b"secret" not in stored
+        columns = (await example.planned()).columns
+        assert columns[0].histogram and not columns[1].histogram
 
     run_async(work())
 

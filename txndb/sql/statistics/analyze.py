@@ -1,7 +1,7 @@
 """Analyzes a table: samples its rows, and computes the distributions of its columns and index expressions.
 
 Statistics reach every node, whatever a table's zone is. A statistics target of 0 therefore does more than in
-PostgreSQL, where it only skips the column: no result of an analysis lists that column's values (`_without_values`).
+PostgreSQL, where it only skips the column: no statistics list that column's values (`without_withheld_values`).
 """
 
 from __future__ import annotations
@@ -74,12 +74,11 @@ async def analyze(
         own = await analyzer.run([table], "n_distinct")
     if table.strategy or table.child_ids:
         inherited = await analyzer.run(storage_tables_of(catalog, table), "n_distinct_inherited")
-    own_records = _merged(table, earlier.own, own.records) if own else []
-    inherited_records = _merged(table, earlier.inherited, inherited.records) if inherited else []
-    columns = Distributions(
-        _without_values(table, own_records, _withheld_names(catalog, [table])),
-        _without_values(table, inherited_records, _withheld_names(catalog, hierarchy_of(catalog, table))),
+    merged = Distributions(
+        _merged(table, earlier.own, own.records) if own else [],
+        _merged(table, earlier.inherited, inherited.records) if inherited else [],
     )
+    columns = without_withheld_values(catalog, table, merged)
     counted = own or inherited
     assert counted is not None
     return Analysis(
@@ -91,6 +90,14 @@ def _merged(table: TableDesc, old: list[ColumnRecord], new: list[ColumnRecord]) 
     """Merge new and earlier statistics. As in PostgreSQL, skipped columns and empty tables keep the earlier ones."""
     columns = keyed_columns(table)
     return list({record.key: record for record in (*old, *new) if record.key in columns}.values())
+
+
+def without_withheld_values(catalog: Catalog, table: TableDesc, found: Distributions) -> Distributions:
+    """Remove the values that a statistics target of 0 keeps out of a table's statistics."""
+    return Distributions(
+        _without_values(table, found.own, _withheld_names(catalog, [table])),
+        _without_values(table, found.inherited, _withheld_names(catalog, hierarchy_of(catalog, table))),
+    )
 
 
 def _withheld_names(catalog: Catalog, tables: list[TableDesc]) -> set[str]:
@@ -112,13 +119,19 @@ def _withheld_names(catalog: Catalog, tables: list[TableDesc]) -> set[str]:
 
 
 def _without_values(table: TableDesc, records: list[ColumnRecord], names: set[str]) -> list[ColumnRecord]:
-    """Remove the common values and histograms of the named columns, and of the index expressions that read them."""
+    """Remove the common values and histograms of the named columns, and of the index expressions that read them.
+
+    The records of dropped columns and indexes are removed whole, because their sources are unknown.
+    """
+    if not names:
+        return records
     columns = keyed_columns(table)
     return [
         replace(record, common_values=[], common_frequencies=[], histogram=[])
-        if names and not names.isdisjoint(_source_names(table, columns[record.key]))
+        if not names.isdisjoint(_source_names(table, columns[record.key]))
         else record
         for record in records
+        if record.key in columns
     ]
 
 

@@ -20,6 +20,7 @@ from txndb.sql.catalog.acl.lists import MAINTAIN
 from txndb.sql.catalog.descriptors import DATABASE_OWNER_ID, TableDesc, column_type, undefined_column
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction, Types, added, with_types
+from txndb.sql.statistics.analyze import without_withheld_values
 from txndb.sql.statistics.cache import StatisticsCache
 from txndb.sql.statistics.columns import ColumnRecord, Distributions, value_codec
 from txndb.sql.statistics.summary import Analyzed, TableSize
@@ -132,7 +133,8 @@ class _Call:
             )
         if not clears:
             records[record.key] = self._with_lists(table, self._with_numbers(record))
-        self.store(table, columns=replace(old, **{field: list(records.values())}))
+        new = replace(old, **{field: list(records.values())})
+        self.store(table, columns=without_withheld_values(self._context.catalog, table, new))
 
     def _with_numbers(self, record: ColumnRecord) -> ColumnRecord:
         for name, (field, lowest, highest) in _NUMBERS.items():

@@ -8,6 +8,9 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final, NamedTuple
 
+import msgspec
+from msgspec.structs import replace
+
 from txndb.errors import DiskFullError
 from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
@@ -16,8 +19,9 @@ from txndb.sql.catalog.leases import CatalogLeases
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.statistics import TableSummary
 from txndb.sql.executor.indexes.index_values import virtual_inputs
-from txndb.sql.statistics.analyze import analyze
+from txndb.sql.statistics.analyze import analyze, without_withheld_values
 from txndb.sql.statistics.cache import NO_SUMMARY, StatisticsCache
+from txndb.sql.statistics.columns import decode_distributions
 from txndb.sql.statistics.sizes import RangeSizes, measure
 from txndb.sql.statistics.store import read_columns, read_log, store_events
 from txndb.sql.statistics.summary import Analyzed, Changes, Counted, Event, TableSize, after, last_columns
@@ -186,6 +190,7 @@ class StatisticsService:
                 if cache.summaries.get(table_id, NO_SUMMARY).sequence:
                     shared[table_id] = []
             elif events and self.is_shared and not catalog.is_temporary(table):
+                events[:] = [_with_current_targets(catalog, table, event) for event in events]
                 shared[table_id] = events
         if shared:
             await store_events(self._kv, shared)
@@ -226,6 +231,14 @@ class StatisticsService:
                 cache.summaries[table_id], self._sequence = summary, summary.sequence
                 cache.on_changed(table_id)
             await asyncio.sleep(0)
+
+
+def _with_current_targets(catalog: Catalog, table: TableDesc, event: Event) -> Event:
+    """Remove from an analysis the values of columns whose statistics target has become 0 since it began."""
+    if not isinstance(event, Analyzed):
+        return event
+    columns = without_withheld_values(catalog, table, decode_distributions(event.columns))
+    return replace(event, columns=msgspec.msgpack.encode(columns))
 
 
 def _entries_per_row(table: TableDesc, index: IndexDesc) -> int:
