@@ -8,6 +8,7 @@ cells beside it.
 from __future__ import annotations
 
 import argparse
+import signal
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from itertools import tee
@@ -78,7 +79,7 @@ def measure_workloads(meter: Meter, parts: Sequence[str]) -> Iterator[Row]:
     if "bulk" in parts:
         yield from compare_bulk(meter)
     if "idle" in parts:
-        yield meter.measure_idle(meter.rounds)
+        yield meter.idle
 
 
 def workload_tables(meter: Meter, parts: Sequence[str]) -> Iterator[str]:
@@ -98,7 +99,6 @@ def failover_cell(rounds: Sequence[Failover]) -> str:
 def report(systems: Sequence[System], parts: Sequence[str], rounds: int) -> Iterator[str]:
     yield ", ".join(f"{system.name} {system.version}" for system in systems) + "\n"
     meter = Meter(systems, rounds)
-    meter.measure_idle(rounds=1)
     if set(parts) - {"everyday", "failovers"}:
         yield from workload_tables(meter, parts)
     if "everyday" in parts:
@@ -118,6 +118,7 @@ def main() -> None:
     options = parser.parse_args()
     if unknown := set(options.parts) - set(PARTS):
         parser.error(f"unknown part {min(unknown)}")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # The servers must be stopped in any case.
     with ExitStack() as stack:
         program = stack.enter_context(program_of(options.build, ROOT)) if options.build else ()
         systems: list[System] = [stack.enter_context(txndb_cluster(program))]

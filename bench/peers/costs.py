@@ -7,8 +7,9 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from hashlib import md5
+from itertools import cycle
 from random import Random
-from statistics import fmean
+from statistics import geometric_mean, median
 from typing import NamedTuple
 
 import psycopg
@@ -42,7 +43,7 @@ TPCC_FACTOR = 4
 """TPC-C's rounds and warm-up are this many times as long, because its rare, costly transactions make them uneven."""
 IDLE_ROUND_S = 10
 """CockroachDB records its metrics at this interval."""
-EVERYDAY_CALLS = 50
+EVERYDAY_CALLS = 90
 BULK_ROWS = 300_000
 QUIET_S = 3
 
@@ -72,6 +73,8 @@ TRANSACTIONS = {
     "tpcb": Workload("TPC-B-like, ten branches", TPCB),
 }
 
+Call = list[Statement]
+
 
 class Row(NamedTuple):
     """One line of a table of results."""
@@ -89,19 +92,20 @@ class Meter:
     def __init__(self, systems: Sequence[System], rounds: int) -> None:
         self.systems = systems
         self.rounds = rounds
-        self._idle_ms_per_s: dict[System, float] = {}
+        self.idle = self._measure_idle()
+        """The processor time of an idle second without any tables, which all other measurements leave out."""
+        self._idle_ms_per_s = dict(zip(systems, map(median, self.idle.costs_ms), strict=True))
 
-    def measure_idle(self, rounds: int) -> Row:
-        """Return the processor time of an idle second, which later measurements leave out."""
+    def _measure_idle(self) -> Row:
+        """The first round is not counted, because the servers have just started."""
         self.settle()
         costs_ms: list[list[float]] = [[] for _ in self.systems]
-        for _ in range(rounds):
+        for _ in range(1 + self.rounds):
             before_ms = [trees_ms(system.pids()) for system in self.systems]
             time.sleep(IDLE_ROUND_S)
             for system, began_ms, costs in zip(self.systems, before_ms, costs_ms, strict=True):
                 costs.append((trees_ms(system.pids()) - began_ms) / IDLE_ROUND_S)
-        self._idle_ms_per_s = dict(zip(self.systems, map(fmean, costs_ms), strict=True))
-        return Row("an idle second", costs_ms)
+        return Row("an idle second", [costs[1:] for costs in costs_ms])
 
     def settle(self) -> None:
         for system in self.systems:
@@ -134,7 +138,7 @@ def _compare_workload(meter: Meter, workload: Workload, clients: int, factor: in
     costs_ms = alternate(
         meter.systems, meter.rounds, lambda system, _: meter.cost_ms(system, partial(run_round, system))
     )
-    return Row(workload.title, costs_ms, list(map(fmean, rates.values())))
+    return Row(workload.title, costs_ms, list(map(geometric_mean, rates.values())))
 
 
 def _load_accounts(system: System) -> None:
@@ -172,25 +176,29 @@ def compare_tpcc(meter: Meter) -> Iterator[Row]:
     check_tpcc(meter.systems[0].urls[0])
 
 
-def _answers(connection: psycopg.Connection, calls: list[Statement]) -> list[list[object]]:
-    cursors = [connection.execute(text, parameters, prepare=False) for text, parameters in calls]
+def _answers(connections: Sequence[psycopg.Connection], calls: Sequence[Call]) -> list[list[object]]:
+    """Send the calls to the nodes in turn, so that it does not matter which of them has a lease."""
+    cursors = [
+        connection.execute(text, parameters, prepare=False)
+        for connection, call in zip(cycle(connections), calls)
+        for text, parameters in call
+    ]
     return [sorted(cursor) for cursor in cursors if cursor.description]
 
 
-def _can_run(connection: psycopg.Connection, calls: list[Statement]) -> bool:
+def _can_run(connections: Sequence[psycopg.Connection], calls: Sequence[Call]) -> bool:
     try:
-        _answers(connection, calls)
+        _answers(connections, calls)
     except psycopg.Error:
-        connection.rollback()
+        connections[0].rollback()
         return False
     return True
 
 
-def _compare_operation(meter: Meter, connections: dict[System, psycopg.Connection], name: str) -> Row:
+def _compare_operation(meter: Meter, connections: dict[System, list[psycopg.Connection]], name: str) -> Row:
     rng = Random(name)
     warm_up, *rounds = (
-        [statement for _ in range(EVERYDAY_CALLS) for statement in OPERATIONS[name](rng)]
-        for _ in range(1 + meter.rounds)
+        [OPERATIONS[name](rng) for _ in range(EVERYDAY_CALLS)] for _ in range(1 + meter.rounds)
     )
     able = [system for system in meter.systems if _can_run(connections[system], warm_up)]
     answers: dict[System, list[object]] = {system: [] for system in able}
@@ -208,13 +216,13 @@ def _compare_operation(meter: Meter, connections: dict[System, psycopg.Connectio
 
 
 def compare_everyday(meter: Meter) -> Iterator[Row]:
-    """Run the operations of `everyday.py` at one node of each system."""
+    """Run the operations of `everyday.py`, with one connection to each node."""
     with ExitStack() as stack:
         connections = {
-            system: stack.enter_context(psycopg.connect(system.urls[0], autocommit=True))
+            system: [stack.enter_context(psycopg.connect(url, autocommit=True)) for url in system.urls]
             for system in meter.systems
         }
-        for system, connection in connections.items():
+        for system, (connection, *_) in connections.items():
             for statement in TABLES.split(";"):
                 # CockroachDB has neither partial indexes nor text search.
                 with suppress(*([psycopg.Error] if "WHERE" in statement or "answers" in statement else [])):
@@ -253,4 +261,5 @@ def compare_bulk(meter: Meter) -> Iterator[Row]:
 
     rounds = max(1, meter.rounds // 2)
     for title, step in ((f"COPY of {BULK_ROWS:,} rows", load), ("CREATE INDEX on them", index)):
-        yield Row(title, alternate(meter.systems, rounds, partial(measure, step)))
+        with_warm_up = alternate(meter.systems, 1 + rounds, partial(measure, step))
+        yield Row(title, [costs_ms[1:] for costs_ms in with_warm_up])

@@ -36,7 +36,7 @@ def _observe(system: System, event: str) -> Observed:
         wanted = COMMITS_MIN + sum(len(part.commits_s) for _, part in seen)
         while sum(len(part.commits_s) for _, part in seen) < wanted:
             if time.monotonic() > failed_s + OUTAGE_S_MAX:
-                break
+                raise SystemExit(f"{system.name} did not recover within {OUTAGE_S_MAX} s: {event}")
             time.sleep(0.1)
     return combined([part for _, part in seen])
 

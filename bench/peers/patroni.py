@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
-from urllib.request import urlopen
+from urllib.request import ProxyHandler, build_opener
 
 import psycopg
 
@@ -172,7 +172,8 @@ class Patroni:
         wait_until(has_standbys, RECOVERY_TIMEOUT_S)
 
     def _primary(self) -> Member:
-        with urlopen(f"http://{HOST}:{self._members[0].api_port}/cluster") as answer:
+        url = f"http://{HOST}:{self._members[0].api_port}/cluster"
+        with build_opener(ProxyHandler({})).open(url, timeout=RECOVERY_TIMEOUT_S) as answer:
             roles = {member["name"]: member["role"] for member in json.load(answer)["members"]}
         return next(member for member in self._members if roles[member.name] == "leader")
 
