@@ -36,6 +36,7 @@ from txndb.raft import (
     decode_message,
     encode_message,
 )
+from txndb.raft.types import NO_REPLICA
 
 small = st.integers(0, 6)
 replicas = st.integers(0, 4).map(ReplicaId)
@@ -128,6 +129,7 @@ def test_arbitrary_messages_do_not_break_invariants(incoming: list[Message], lea
         SnapshotMessage(ONE, TWO, 5, 9, 5, Config((TWO, ONE))),
         Vote(TWO, THREE, 5, 0, 0),
         Vote(ONE, ONE, 5, 0, 0),
+        Heartbeat(ONE, NO_REPLICA, 5, 0, 0, 0),
     ],
 )
 def test_malformed_message_is_counted_and_ignored(message: Message) -> None:

@@ -334,7 +334,7 @@ class Raft:
         """Process one message from a peer."""
         if now_us > self._now_us:
             self._now_us = now_us
-        if message.to != self.id or message.sender == self.id:
+        if message.to != self.id or message.sender in (self.id, NO_REPLICA):
             self._malformed()
             return
         if message.term == self.term or self._admit(message):
