@@ -3,9 +3,9 @@
 One node gets the same rows twice. The schema "fresh" receives them at once. In the schema "aged", each account is
 updated 20 times, one counter is incremented 100,000 times, and 100,000 jobs pass through a queue.
 
-Each query runs with new parameters every time, after a write of a few rows. The figure is the median of the node's
-processor time during the query. All queries are measured again after a restart. The benchmark needs Linux, and fails if
-the two schemas give different answers.
+Each query runs with new parameters every time, after a write of a few rows. The figure is the geometric mean of the
+node's processor time during the query. All queries are measured again after a restart. The benchmark needs Linux, and
+fails if the two schemas give different answers.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from random import Random
-from statistics import median
+from statistics import geometric_mean
 
 import psycopg
 from psycopg.rows import TupleRow
@@ -203,7 +203,9 @@ def main() -> None:
     lines = ["| Query | Fresh, ms | Aged, ms | Ratio | Ratio after a restart |", "|---" * 5 + "|"]
     for place, (aged_ms, fresh_ms) in enumerate(running):
         cells = " | ".join(format_ratio(ratio_of(*column[place]), RATIO_MAX) for column in columns)
-        lines.append(f"| {QUERIES[place][0]} | {median(fresh_ms):.2f} | {median(aged_ms):.2f} | {cells} |")
+        lines.append(
+            f"| {QUERIES[place][0]} | {geometric_mean(fresh_ms):.2f} | {geometric_mean(aged_ms):.2f} | {cells} |"
+        )
     means = " | ".join(format_ratio(mean_ratio_of(column), MEAN_RATIO_MAX) for column in columns)
     text = "\n".join([*lines, f"| geometric mean | | | {means} |"]) + "\n"
     print(text)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import argparse
 import re
-import statistics
+from statistics import geometric_mean
 
 import txndb
 from bench.support.clusters import read_metrics, temporary_cluster
 from bench.support.pgbench import Workload, finish, start_pgbench
+from bench.support.rounds import ratio_of
 from txndb.tools.localcluster import LocalCluster
 
 CLIENTS_PER_NODE = 6
@@ -47,11 +48,8 @@ def compare(cluster: LocalCluster, name: str, pairs: int, seconds: int) -> str:
         for setting in sorted(rates, reverse=pair % 2 == 1):
             rate, batched[setting] = measure(cluster, SCRIPTS[name], setting, seconds)
             rates[setting].append(rate)
-    ratios = [on / off for on, off in zip(rates["on"], rates["off"], strict=True)]
-    return (
-        f"| {name} | {statistics.median(rates['off']):,.0f} | {statistics.median(rates['on']):,.0f} "
-        f"| {statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f}) | {batched['on']:.0%} |"
-    )
+    cells = " | ".join(f"{geometric_mean(rates[setting]):,.0f}" for setting in ("off", "on"))
+    return f"| {name} | {cells} | {ratio_of(rates['on'], rates['off']):.2f} | {batched['on']:.0%} |"
 
 
 def main() -> None:
