@@ -39,7 +39,6 @@ from txndb.sql.types import (
     parse_text,
 )
 from txndb.sql.types.core import UNKNOWN
-from txndb.sql.types.match_time import MATCH_S_MAX, too_slow
 from txndb.sql.types.zones import zone_by_name
 
 NOW_US = 757_382_400_000_000
@@ -145,12 +144,8 @@ def evaluate(case: Case, zone: str = "UTC") -> str:
         answer = f"{format_type(result.oid)}: {text}"
     except SqlError as error:
         answer = f"error {error.code}: {error.message}"
-    took_s = max(time.thread_time() - began_s - ctx.repeated_s, ctx.repeated_s)
-    if answer.endswith(too_slow().message):
-        took_s -= (
-            MATCH_S_MAX  # That limit is in seconds, so a fast core makes more steps until it is reached.
-        )
-    assert_fewer_steps(took_s, CALL_STEPS_MAX)
+    took_s = time.thread_time() - began_s - ctx.repeated_s
+    assert_fewer_steps(max(took_s, ctx.repeated_s), CALL_STEPS_MAX)
     return answer
 
 
