@@ -18,6 +18,7 @@ from txndb.pgwire import frontend
 from txndb.pgwire.backend import ErrorResponse, NoticeResponse, NotificationResponse
 from txndb.server import embedded
 from txndb.server.disk.scratch import FileScratch
+from txndb.storage import extents
 
 KB = 1024
 WORKING_BYTES = 4096 * KB
@@ -42,8 +43,7 @@ class Server(embedded.Embedded):
     @property
     def held_bytes(self) -> int:
         """The counted memory without large values, which are released only once a second."""
-        by_kind = self.budget.bytes_by_kind
-        return self.budget.bytes - by_kind[MemoryKind.VALUE] - by_kind[MemoryKind.RECENT_CHANGES]
+        return self.budget.bytes - self.budget.bytes_by_kind[MemoryKind.VALUE]
 
     def client(self, user: str = "report") -> Raw:
         self.clients.append(Raw(self, user))
@@ -52,7 +52,10 @@ class Server(embedded.Embedded):
 
 @pytest.fixture(scope="module")
 def _server() -> Iterator[Server]:
-    with Server() as server:
+    with Server() as server, pytest.MonkeyPatch.context() as patch:
+        # The tests fill the budget to its last kilobytes. Lists of recent changes would take a share of it that depends
+        # on the earlier tests.
+        patch.setattr(extents, "LISTED_BYTES_MAX", 0)
         server.start()
         server.client("root").query("CREATE ROLE report LOGIN")
         yield server
