@@ -21,11 +21,15 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from contextvars import copy_context
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from tests.support.timing import assert_fewer_steps
 from txndb.errors import SqlError
+from txndb.sql.bridge import interruptible
 from txndb.sql.functions import resolve_aggregate, resolve_function, resolve_operator
 from txndb.sql.types import (
     RUNTIME,
@@ -39,6 +43,7 @@ from txndb.sql.types import (
     parse_text,
 )
 from txndb.sql.types.core import UNKNOWN
+from txndb.sql.types.match_time import WORKER
 from txndb.sql.types.zones import zone_by_name
 
 NOW_US = 757_382_400_000_000
@@ -139,7 +144,7 @@ def evaluate(case: Case, zone: str = "UTC") -> str:
     ctx = context(zone)
     began_s = time.thread_time()
     try:
-        result, value = _compute(case, ctx)
+        result, value = copy_context().run(_compute_as_a_node_does, case, ctx)
         text = "NULL" if value is None else format_text(result, value, ctx)
         answer = f"{format_type(result.oid)}: {text}"
     except SqlError as error:
@@ -147,6 +152,22 @@ def evaluate(case: Case, zone: str = "UTC") -> str:
     took_s = time.thread_time() - began_s - ctx.repeated_s
     assert_fewer_steps(max(took_s, ctx.repeated_s), CALL_STEPS_MAX)
     return answer
+
+
+def _compute_as_a_node_does(case: Case, ctx: Context) -> tuple[SqlType, Any]:
+    """Compute on a greenlet, from which a long search for a regular expression moves to a worker thread."""
+    WORKER.set(_in_another_thread)
+    steps = interruptible(partial(_compute, case, ctx))
+    try:
+        while True:
+            steps.send(None)
+    except StopIteration as end:
+        return end.value
+
+
+async def _in_another_thread(call: Callable[[], Any]) -> Any:
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(call).result()
 
 
 def _typed(argument: Argument, ctx: Context) -> tuple[SqlType, list[Any]]:
