@@ -23,6 +23,8 @@ from txndb.cluster.wire.messages import (
     AliveReply,
     CallQuery,
     CallStatus,
+    ClockQuery,
+    ClockReply,
     Descriptors,
     Hurry,
     Item,
@@ -135,6 +137,18 @@ def _on_call_status(node: ReceivingNode, sender: NodeId, item: CallStatus) -> No
     node.calls.on_status(item)
 
 
+def _on_clock_query(node: ReceivingNode, sender: NodeId, item: ClockQuery) -> None:
+    node.send(sender, ClockReply(item, _read_clock(node)))
+
+
+def _on_clock_reply(node: ReceivingNode, sender: NodeId, item: ClockReply) -> None:
+    node.clock_keeper.queries.on_reply(sender, item)
+
+
+def _read_clock(node: ReceivingNode) -> bytes:
+    return node.clock_keeper.reading(cluster_id=node.cluster_id, has_room=node.has_room)
+
+
 def _on_wound(node: ReceivingNode, sender: NodeId, item: WoundNotice) -> None:
     txn = node.transactions.get(item.attempt)
     if txn is not None:
@@ -233,6 +247,8 @@ ITEM_HANDLERS: Final[dict[type[Item], Callable[[ReceivingNode, NodeId, Any], Non
     Unanswered: _on_unanswered,
     CallQuery: _on_call_query,
     CallStatus: _on_call_status,
+    ClockQuery: _on_clock_query,
+    ClockReply: _on_clock_reply,
 }
 
 
@@ -251,7 +267,7 @@ async def answer_call(node: ReceivingNode, method: str, payload: bytes) -> bytes
     if method == version.METHOD:
         return await node.version.on_call(payload)
     if method == clockwatch.METHOD:
-        return node.clock_keeper.on_call(payload, cluster_id=node.cluster_id, has_room=node.has_room)
+        return _read_clock(node)
     if method == member_calls.METHOD:
         return await node.member_calls.on_call(payload)
     if method == relayed_calls.METHOD:

@@ -264,6 +264,8 @@ class Since:
     """A gateway can withdraw a lock request, and release whatever it may have got (rule K14)."""
     NODE_HEARTBEATS: Final = 22
     """Quiescent ranges keep their leases through heartbeats between nodes (rule Z2)."""
+    CLOCK_QUERIES: Final = 22
+    """Members ask each other for the time in frames."""
     PARTIAL_INVENTORIES: Final = 22
     """A node can be asked for its replicas in some key spans only."""
     EXTENTS: Final = 22

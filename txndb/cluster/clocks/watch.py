@@ -9,6 +9,9 @@ difference of the two clocks lies between (theirs - mine at the reply) and (thei
 clocks differ by at most the sum of their errors. So if that interval lies outside of this sum, one of them is wrong,
 however slow the network is (rule T7).
 
+A member that was serving is asked in a frame. Only its agreement is taken from there: silence and disagreement are
+established by a call to its address, which waits behind no other messages and also reaches a node without a connection.
+
 After a start or a step, the clock is used only once more machines agree with it than disagree, its own included. With
 three or more machines, another one must agree (rule T8). After a small step of a shared clock, the node does not wait
 for this vote (`txndb.clock.database_time`).
@@ -31,12 +34,14 @@ This module does not measure E or correct a clock. `txndb.cluster.housekeeping.c
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
 
 from txndb.clock import Clock
+from txndb.cluster.clocks.queries import ClockQueries
 from txndb.cluster.environment import Environment
 from txndb.cluster.machines import machine_of, machine_of_member
 from txndb.cluster.wire.messages import Member
@@ -122,15 +127,20 @@ async def compare(
     The clocks may differ by `span_us`, which defaults to the sum of their errors. A mismatch is checked twice, because
     a clock may be set back during a call.
     """
-    first = await _ask(env, clock, address, span_us)
-    return first if first is None or first.agrees else await _ask(env, clock, address, span_us) or first
+    call = partial(env.transport.call, address, METHOD, b"", CALL_TIMEOUT_US)
+    first = await _ask(clock, call, span_us)
+    return first if first is None or first.agrees else await _ask(clock, call, span_us) or first
 
 
-async def _ask(env: Environment, clock: Clock, address: str, span_us: int | None) -> Comparison | None:
+async def _ask(
+    clock: Clock, call: Callable[[], Awaitable[bytes]], span_us: int | None = None
+) -> Comparison | None:
     asked_us = clock.time.unconfirmed_us()
     earlier_error_us = clock.own_error_us()
     try:
-        reading = _decode(await env.transport.call(address, METHOD, b"", CALL_TIMEOUT_US))
+        reading = _decode(await call())
+    except TimeoutError:
+        return None
     except (TxndbError, msgspec.MsgspecError) as error:
         log_if_internal(error)
         return None
@@ -144,8 +154,11 @@ async def _ask(env: Environment, clock: Clock, address: str, span_us: int | None
 class ClockWatch:
     """Compares this node's clock with those of the other members."""
 
-    def __init__(self, env: Environment, clock: Clock, locality: tuple[str, ...] = ()) -> None:
+    def __init__(
+        self, env: Environment, clock: Clock, queries: ClockQueries, locality: tuple[str, ...]
+    ) -> None:
         self._env = env
+        self._queries = queries
         self._machine = machine_of(NodeId(0), locality)
         self._clock = clock
         self.serving: dict[NodeId, None] = {}
@@ -170,7 +183,7 @@ class ClockWatch:
 
         `host_id` is the host whose clock all members share, or None if the cluster spans several clocks. With `sample`,
         only those members and the ones not known to be serving are asked, unless one of them disagrees. Each round of
-        requests takes at most twice `CALL_TIMEOUT_US`.
+        requests takes at most twice `CALL_TIMEOUT_US`, and the wait for a reply in a frame.
         """
         step_count = self._clock.time.step_count
         if sample is not None and not self._clock.contradicted:
@@ -214,8 +227,15 @@ class ClockWatch:
         return vote.agree_count >= vote.disagree_count and (vote.agree_count > 0 or machine_count < 3)
 
     def _calls(self, members: Iterable[Member]) -> list[Coroutine[None, None, Comparison | None]]:
-        addresses = sorted({member.address for member in members if member.address})
-        return [compare(self._env, self._clock, address) for address in addresses]
+        by_address = {member.address: member.node for member in members if member.address}
+        return [self._compare(node, address) for address, node in sorted(by_address.items())]
+
+    async def _compare(self, node: NodeId, address: str) -> Comparison | None:
+        if node in self.serving and self._queries.reaches(node):
+            comparison = await _ask(self._clock, partial(self._queries.ask, node))
+            if comparison is not None and comparison.agrees:
+                return comparison
+        return await compare(self._env, self._clock, address)
 
     async def _ask(
         self, members: list[Member], others: Mapping[NodeId, Member], host_id: str | None

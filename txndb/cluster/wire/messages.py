@@ -223,6 +223,20 @@ class CallStatus(msgspec.Struct, frozen=True, array_like=True, tag=44, gc=False)
     is_running: bool
 
 
+class ClockQuery(msgspec.Struct, frozen=True, array_like=True, tag=47, gc=False):
+    """Asks for the receiver's time (rule T7). Since cluster version 22."""
+
+    incarnation: int
+    number: int
+
+
+class ClockReply(msgspec.Struct, frozen=True, array_like=True, tag=48, gc=False):
+    """Answers a `ClockQuery` with an encoded `ClockReading`."""
+
+    query: ClockQuery
+    reading: bytes
+
+
 class YieldRequest(msgspec.Struct, frozen=True, array_like=True, tag=50, gc=False):
     """Tells a gateway that a reader's lock on `key` obstructs a request (rule K10). Since cluster version 13."""
 
@@ -299,6 +313,8 @@ Item = (
     | Unanswered
     | CallQuery
     | CallStatus
+    | ClockQuery
+    | ClockReply
     | YieldRequest
     | YieldRefusal
     | Recall

@@ -1,0 +1,61 @@
+"""Asks members for their time in the frames of the peer connections, which costs a small part of a gRPC call."""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import count
+from typing import Final, Protocol
+
+from txndb.cluster.wire.messages import ClockQuery, ClockReply, Item
+from txndb.cluster.wire.routes import Routes
+from txndb.primitives.ids import NodeId
+from txndb.releases.versions import Since
+
+TIMEOUT_S: Final = 0.3
+"""The wait for a reply, which may be queued behind large frames."""
+
+
+class QueryingNode(Protocol):
+    """The part of a node that `ClockQueries` uses."""
+
+    incarnation: int
+    routes: Routes
+
+    @property
+    def version_in_use(self) -> int:
+        """The cluster version."""
+
+    def send(self, to: NodeId, item: Item) -> None:
+        """Send an item to a peer."""
+
+
+class ClockQueries:
+    """The open queries of one node."""
+
+    def __init__(self, node: QueryingNode) -> None:
+        self._node = node
+        self._numbers = count()
+        self._waiting: dict[tuple[NodeId, ClockQuery], asyncio.Future[bytes]] = {}
+
+    def reaches(self, peer: NodeId) -> bool:
+        """Return whether a peer understands queries, and answers on its direct connection."""
+        routes = self._node.routes
+        is_direct = routes.is_answering(peer) and peer not in routes.relays
+        return is_direct and self._node.version_in_use >= Since.CLOCK_QUERIES
+
+    async def ask(self, peer: NodeId) -> bytes:
+        """Return a peer's encoded clock reading. Raises `TimeoutError`."""
+        query = ClockQuery(self._node.incarnation, next(self._numbers))
+        self._waiting[peer, query] = asyncio.get_running_loop().create_future()
+        try:
+            self._node.send(peer, query)
+            async with asyncio.timeout(TIMEOUT_S):
+                return await self._waiting[peer, query]
+        finally:
+            del self._waiting[peer, query]
+
+    def on_reply(self, sender: NodeId, reply: ClockReply) -> None:
+        """Accept a reply only for the query that it names, because a reading must lie between the two (rule T7)."""
+        waiter = self._waiting.get((sender, reply.query))
+        if waiter is not None and not waiter.done():
+            waiter.set_result(reply.reading)
