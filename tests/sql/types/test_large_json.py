@@ -76,3 +76,30 @@ def test_small_documents_are_converted_in_c_with_the_same_results(monkeypatch):
     fast = [_outcome(text.canonical, document) for document in documents]
     monkeypatch.setattr(text, "canonical_if_small", lambda document: None)
     assert fast == [_outcome(text.canonical, document) for document in documents]
+
+
+def _parts(document):
+    keys = [access.json_member(document, key) for key in ("a", "ab", "é", "", "missing")]
+    return keys + [access.json_item(document, index) for index in (-5, -1, 0, 1, 4)]
+
+
+def test_members_are_found_in_c_with_the_same_results(monkeypatch):
+    rng = Random(3)
+    odd = ("-0.0", "1e400", "9" * 4400, r'"\u0000"', r'"\ud800"', r'{"\ud800": 1, "\u0061": 2 }', "[ [ ] ]")
+    documents = [f" {_document(rng)}\n".replace("-12", rng.choice(odd)) for _ in range(1500)]
+    valid = [document for document in documents if _outcome(text.check, document) == document]
+    fast = list(map(_parts, valid))
+    assert sum(part is not None for parts in fast for part in parts) > 500
+    monkeypatch.setattr(access, "split", lambda document: None)
+    assert fast == list(map(_parts, valid))
+
+
+def test_member_of_jsonb_is_the_canonical_text_of_its_value():
+    rng = Random(4)
+    for _ in range(500):
+        members = {key: _value(rng, 3) for key in ("é", "ab", "a")}
+        document = text.canonical(json.dumps(members, indent=1))
+        array = text.canonical(json.dumps(list(members.values())))
+        for index, (key, value) in enumerate(members.items()):
+            expected = text.canonical(json.dumps(value))
+            assert access.json_member(document, key) == access.item(array, index) == expected

@@ -180,7 +180,7 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     Operator("->", (JSON, INT4), JSON, access.json_item),
     Operator("->>", (JSON, TEXT), TEXT, _as_text(access.json_member)),
     Operator("->>", (JSON, INT4), TEXT, _as_text(access.json_item)),
-    Operator("->", (JSONB, TEXT), JSONB, access.member),
+    Operator("->", (JSONB, TEXT), JSONB, access.json_member),
     Operator("->", (JSONB, INT4), JSONB, access.item),
     Operator("->>", (JSONB, TEXT), TEXT, access.member_text),
     Operator("->>", (JSONB, INT4), TEXT, access.item_text),

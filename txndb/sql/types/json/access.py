@@ -1,7 +1,8 @@
 """JSON access and update operators: `-> ->> #> #>> @> <@ ? ?| ?& || - #-`, jsonb_set and related functions.
 
 For jsonb, a value is loaded into Python objects (`text.load`). For json, the result must preserve the text as the user
-wrote it, so those operators scan the text and return a slice of it.
+wrote it, so those operators scan the text and return a slice of it. So does `->` for jsonb, because a part of a
+canonical text is canonical, and printing it again would cost far more.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.large_values import PART_BYTES, check_room, joined, paced
 from txndb.sql.types.json.scanning import Container, after_blanks, skip, validate
-from txndb.sql.types.json.text import canonical, dump, load
+from txndb.sql.types.json.text import canonical, dump, load, split
 
 _INDEX: Final = re.compile(r"\s*[+-]?[0-9]+\Z", re.ASCII)
 _MISSING: Final = object()
@@ -43,18 +44,20 @@ def opening(text: str) -> str:
 
 
 def json_member(text: str, key: str) -> str | None:
-    """Implement `json -> text`. If the key is repeated, its last value is returned."""
-    return (
-        {name: value for name, value in members(text) if name == key}.get(key)
-        if opening(text) == "{"
-        else None
-    )
+    """Implement `-> text` for json and jsonb. If the key is repeated, its last value is returned."""
+    if opening(text) != "{":
+        return None
+    if isinstance(parts := split(text), dict):
+        return str(parts[key], "utf-8") if key in parts else None
+    return {name: value for name, value in members(text) if name == key}.get(key)
 
 
 def json_item(text: str, index: int) -> str | None:
     """Implement `json -> int`. A negative index counts from the end."""
     if opening(text) != "[":
         return None
+    if isinstance(parts := split(text), list):
+        return str(parts[index], "utf-8") if -len(parts) <= index < len(parts) else None
     if index < 0:
         index += array_length(text)
     return next(islice(items(text), index, None), None) if index >= 0 else None
@@ -130,11 +133,6 @@ def _walk(value: Any, path: Sequence[str | None]) -> Any:
     return value
 
 
-def member(text: str, key: str) -> str | None:
-    """Implement `jsonb -> text`."""
-    return _shown(_member(load(text), key))
-
-
 def _outer_item(text: str, index: int) -> Any:
     """Return an element of a top-level array. As in PostgreSQL, a scalar counts as an array of one element."""
     value = load(text)
@@ -143,7 +141,7 @@ def _outer_item(text: str, index: int) -> Any:
 
 def item(text: str, index: int) -> str | None:
     """Implement `jsonb -> int`."""
-    return _shown(_outer_item(text, index))
+    return json_item(text, index) if text[0] in "[{" else _shown(_outer_item(text, index))
 
 
 def member_text(text: str, key: str) -> str | None:

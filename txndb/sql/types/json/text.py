@@ -63,6 +63,9 @@ def _integer(digits: str) -> int | Decimal:
 
 _read: Final = decoder(parse_numeric, _integer).raw_decode
 _decode: Final = msgspec.json.Decoder(float_hook=Decimal).decode
+_split: Final[Callable[[str], dict[str, msgspec.Raw] | list[msgspec.Raw]]] = msgspec.json.Decoder(
+    dict[str, msgspec.Raw] | list[msgspec.Raw]
+).decode
 
 
 def _load(text: str) -> Any:
@@ -206,6 +209,23 @@ def load(text: str) -> Any:
         return tracked(_load(text), size)
     progress = Progress()
     return progress.finish(scan_whole(text, _read, partial(_load_container, progress)))
+
+
+def split(text: str) -> dict[str, msgspec.Raw] | list[msgspec.Raw] | None:
+    """Return the text of each member of a JSON array or object, as it was written.
+
+    Return None if the text cannot be split in one call, because it is too long or deep, or has a lone surrogate.
+    """
+    if len(text) >= CACHED_CHARACTERS_MAX:
+        if len(text) > LOADED_AT_ONCE_MAX:
+            return None
+        pause(len(text) // 256)
+        if len(text) > LOADED_AT_ONCE_MAX // 8:
+            check_room(_loaded_bytes(text, 0, len(text)))
+    try:
+        return _split(text)
+    except (msgspec.DecodeError, RecursionError):
+        return None
 
 
 def _loaded_bytes(text: str, start: int, end: int) -> int:
