@@ -23,14 +23,23 @@ def exchange(leader, follower, now_us, round_trip_us=0):
     return reply
 
 
-@pytest.mark.parametrize(("round_trip_us", "wanted_us"), [(500, WANTED_US), (50_000, DISTANT_WANTED_US)])
-def test_heartbeats_end_some_time_after_the_last_request(round_trip_us, wanted_us):
+@pytest.mark.parametrize(
+    ("round_trip_us", "last_request_us", "wanted_us"),
+    [
+        (500, WANTED_US // 2, WANTED_US // 2 + OVERDUE_US),
+        (500, WANTED_US, WANTED_US),
+        (500, 2 * WANTED_US, OVERDUE_US),
+        (50_000, INTERVAL_US, DISTANT_WANTED_US),
+        (50_000, 2 * WANTED_US, DISTANT_WANTED_US),
+    ],
+)
+def test_heartbeats_end_some_time_after_the_last_request(round_trip_us, last_request_us, wanted_us):
     leader = process()
     exchange(leader, process(), 0, round_trip_us)
-    leader.supports[FOLLOWER].want(INTERVAL_US)
-    ticks_us = range(INTERVAL_US, 2 * DISTANT_WANTED_US, INTERVAL_US // 2)
+    leader.supports[FOLLOWER].want(last_request_us)
+    ticks_us = range(last_request_us, 2 * DISTANT_WANTED_US, INTERVAL_US // 2)
     sent_us = [now_us for now_us in ticks_us if leader.take_heartbeats(now_us, INTERVAL_US)]
-    assert sent_us == list(range(INTERVAL_US, INTERVAL_US + wanted_us, INTERVAL_US))
+    assert sent_us == list(range(last_request_us, last_request_us + wanted_us, INTERVAL_US))
 
 
 def test_leader_stops_waiting_for_an_overdue_reply_until_one_arrives():

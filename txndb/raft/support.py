@@ -35,7 +35,10 @@ INCARNATION_SHIFT: Final = 40
 """Epochs and the numbers of quiescences have their node's incarnation above this many bits of a counter."""
 NO_TIME: Final = -1
 WANTED_US: Final = 2_000_000
-"""Heartbeats to a node continue for this long after a request has needed them."""
+"""Heartbeats to a node continue after a request for as long as requests have been needing them, but at most this long.
+
+So a lone request, such as the periodic check of a background job, causes only a few.
+"""
 NEAR_US: Final = 10_000
 DISTANT_WANTED_US: Final = 30_000_000
 """They continue for this long if a round trip takes longer than `NEAR_US`, because the next request would wait for one.
@@ -108,7 +111,9 @@ class Support:
         self.withdrawn: dict[int, int] = {}
         self.sent_us = NO_TIME
         self.wanted_until_us = NO_TIME
-        self._wanted_us = WANTED_US
+        self._is_distant = False
+        self._first_request_us = self._last_request_us = NO_TIME
+        """The latest series of requests in which no pause exceeded `WANTED_US`."""
         self._owed_since_us = NEVER_US
         """Since when a leader has needed a newer reply."""
 
@@ -120,7 +125,7 @@ class Support:
             self.acked_us = reply.sent_us
             self.confirmed = reply.withdrawal_count
             self._owed_since_us = NEVER_US
-            self._wanted_us = DISTANT_WANTED_US if now_us - reply.sent_us > NEAR_US else WANTED_US
+            self._is_distant = now_us - reply.sent_us > NEAR_US
 
     def on_disconnected(self) -> None:
         """Stop counting the last reply. A leader then proposes nothing whose outcome it could not learn."""
@@ -128,7 +133,11 @@ class Support:
 
     def want(self, now_us: int) -> bool:
         """Ask for heartbeats to the node, and return whether it is still worth waiting for its reply."""
-        self.wanted_until_us = now_us + self._wanted_us
+        if self._last_request_us == NO_TIME or now_us > self._last_request_us + WANTED_US:
+            self._first_request_us = now_us
+        self._last_request_us = now_us
+        series_us = min(now_us - self._first_request_us + OVERDUE_US, WANTED_US)
+        self.wanted_until_us = now_us + (DISTANT_WANTED_US if self._is_distant else series_us)
         self._owed_since_us = min(self._owed_since_us, now_us)
         return now_us - self._owed_since_us < OVERDUE_US
 
