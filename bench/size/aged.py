@@ -4,8 +4,9 @@ One node gets the same rows twice. The schema "fresh" receives them at once. In 
 updated 20 times, one counter is incremented 100,000 times, and 100,000 jobs pass through a queue.
 
 Each query runs with new parameters every time, after a write of a few rows. The figure is the geometric mean of the
-node's processor time during the query. All queries are measured again after a restart. The benchmark needs Linux, and
-fails if the two schemas give different answers.
+processor time of the node's main thread during the query. The other threads are left out, because RocksDB may compact
+the loaded data at any moment. All queries are measured again after a restart. The benchmark needs Linux, and fails if
+the two schemas give different answers.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from psycopg.rows import TupleRow
 from psycopg.types.numeric import Int4
 
 from bench.support.clusters import temporary_cluster
-from bench.support.processor import processor_ms, settle
+from bench.support.processor import main_thread_ms, settle
 from bench.support.rounds import Ratio, mean_ratio_of, ratio_of
 from txndb.tools.localcluster import LocalNode
 
@@ -158,13 +159,13 @@ def write_a_little(connection: Connection, table: str, rng: Random) -> None:
 
 
 def run_query(pid: int, connection: Connection, query: str, rng: Random) -> tuple[float, list[TupleRow]]:
-    """Return the node's processor time for a query in milliseconds, and the answer."""
+    """Return the main thread's processor time for a query in milliseconds, and the answer."""
     parameters = {"k": Int4(rng.randint(100, ACCOUNTS - 1000))}
     time.sleep(0.02)  # Background work for the preceding write should not count.
-    before_ms = processor_ms([pid])
+    before_ms = main_thread_ms(pid)
     answer = connection.execute(query, parameters, prepare=True).fetchall()
     time.sleep(0.002)  # The kernel updates the clock when the process goes to sleep.
-    return processor_ms([pid]) - before_ms, answer
+    return main_thread_ms(pid) - before_ms, answer
 
 
 def measure(node: LocalNode, table: str, query: str) -> tuple[Sequence[float], Sequence[float]]:
