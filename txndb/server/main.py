@@ -549,9 +549,8 @@ def handling_sighup(reload: Callable[[], None]) -> Iterator[None]:
     """
     loop = asyncio.get_running_loop()
     previous = signal.signal(signal.SIGHUP, lambda _number, _frame: loop.call_soon_threadsafe(reload))
-    signal.siginterrupt(
-        signal.SIGHUP, False
-    )  # The system calls of the engine's threads must not fail with EINTR.
+    # The system calls of the engine's threads must not fail with EINTR.
+    signal.siginterrupt(signal.SIGHUP, False)
     try:
         yield
     finally:

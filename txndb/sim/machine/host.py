@@ -397,7 +397,7 @@ class SimHost:
 
     @property
     def brain(self) -> Core | None:
-        """An alias of `core`, which docs/development/testing.md documents."""
+        """The name of `core` in earlier releases."""
         return self.core
 
     def watch_stop(self, callback: Callable[[], None]) -> int:
