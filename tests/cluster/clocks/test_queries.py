@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+from functools import partial
+
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
@@ -52,15 +55,29 @@ def test_member_whose_replies_are_held_up_is_called_and_does_not_count_as_silent
     assert len(set(addresses)) == 2
 
 
+@pytest.mark.parametrize("as_drift", [True, False])
+def test_backlog_of_frames_does_not_hide_a_wrong_clock(monkeypatch, as_drift):
+    world = settled_world()
+    queries = world.node(1).clock_keeper.queries
+    on_reply = queries.on_reply
+    monkeypatch.setattr(queries, "on_reply", partial(world.loop.call_later, 0.12, on_reply))
+    world.hosts[0].clock.jump(-100_000, as_drift=as_drift)
+    world.wait(3.0)
+    assert not world.node(1).clock.within_bound()
+
+
 def test_reply_counts_only_for_its_own_query_and_sender():
     world = settled_world()
-    node = world.node(1)
-    queries = node.clock_keeper.queries
-    world.network.clog([(2, 1)], 200_000)
-    asking = world.start(queries.ask(2))
-    world.wait(0.01)
-    *_, (_, query) = queries._waiting
-    queries.on_reply(3, ClockReply(query, b"of another node"))
-    queries.on_reply(2, ClockReply(ClockQuery(query.incarnation - 1, query.number), b"to an earlier process"))
-    queries.on_reply(2, ClockReply(ClockQuery(query.incarnation, query.number - 1), b"to an earlier query"))
-    assert watch._decode(world.finish(asking)).node == 2
+    queries = world.node(1).clock_keeper.queries
+
+    async def ask_amid_other_replies():
+        asking = asyncio.ensure_future(queries.ask(2))
+        await asyncio.sleep(0)
+        *_, (_, query) = queries._waiting
+        incarnation, number = query.incarnation, query.number
+        queries.on_reply(3, ClockReply(query, b"of another node"))
+        queries.on_reply(2, ClockReply(ClockQuery(incarnation - 1, number), b"to an earlier process"))
+        queries.on_reply(2, ClockReply(ClockQuery(incarnation, number - 1), b"to an earlier query"))
+        return await asking
+
+    assert watch._decode(world.run(ask_amid_other_replies())).node == 2

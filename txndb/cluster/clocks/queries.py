@@ -1,4 +1,4 @@
-"""Asks members for their time in the frames of the peer connections, which costs a small part of a gRPC call."""
+"""Asks members for their time in the frames of the peer connections, which is much cheaper than a gRPC call."""
 
 from __future__ import annotations
 
@@ -6,18 +6,20 @@ import asyncio
 from itertools import count
 from typing import Final, Protocol
 
+from txndb.cluster.environment import Environment
 from txndb.cluster.wire.messages import ClockQuery, ClockReply, Item
 from txndb.cluster.wire.routes import Routes
 from txndb.primitives.ids import NodeId
 from txndb.releases.versions import Since
 
-TIMEOUT_S: Final = 0.3
-"""The wait for a reply, which may be queued behind large frames."""
+ROUND_TRIP_US_MAX: Final = 5_000
+"""A later reply is ignored. It may have waited behind large frames, and a delay hides as much of a clock's error."""
 
 
 class QueryingNode(Protocol):
     """The part of a node that `ClockQueries` uses."""
 
+    env: Environment
     incarnation: int
     routes: Routes
 
@@ -47,15 +49,22 @@ class ClockQueries:
         """Return a peer's encoded clock reading. Raises `TimeoutError`."""
         query = ClockQuery(self._node.incarnation, next(self._numbers))
         self._waiting[peer, query] = asyncio.get_running_loop().create_future()
+        now_us = self._node.env.time.monotonic_us
+        asked_us = now_us()
         try:
             self._node.send(peer, query)
-            async with asyncio.timeout(TIMEOUT_S):
-                return await self._waiting[peer, query]
+            async with asyncio.timeout(ROUND_TRIP_US_MAX / 1e6):
+                reading = await self._waiting[peer, query]
         finally:
             del self._waiting[peer, query]
+        if (
+            now_us() - asked_us > ROUND_TRIP_US_MAX
+        ):  # A busy event loop may deliver the reply before the timeout.
+            raise TimeoutError
+        return reading
 
     def on_reply(self, sender: NodeId, reply: ClockReply) -> None:
-        """Accept a reply only for the query that it names, because a reading must lie between the two (rule T7)."""
+        """Accept a reply only for the query that it names, because the clock must be read after that was sent (T7)."""
         waiter = self._waiting.get((sender, reply.query))
         if waiter is not None and not waiter.done():
             waiter.set_result(reply.reading)

@@ -9,8 +9,8 @@ difference of the two clocks lies between (theirs - mine at the reply) and (thei
 clocks differ by at most the sum of their errors. So if that interval lies outside of this sum, one of them is wrong,
 however slow the network is (rule T7).
 
-A member that was serving is asked in a frame. Only its agreement is taken from there: silence and disagreement are
-established by a call to its address, which waits behind no other messages and also reaches a node without a connection.
+In the rounds of a running node, a member that was serving is first asked in a frame. The reply counts only if it is
+prompt and agrees. Otherwise a gRPC call decides, which has its own connection and so waits behind no other messages.
 
 After a start or a step, the clock is used only once more machines agree with it than disagree, its own included. With
 three or more machines, another one must agree (rule T8). After a small step of a shared clock, the node does not wait
@@ -34,7 +34,7 @@ This module does not measure E or correct a clock. `txndb.cluster.housekeeping.c
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -151,6 +151,11 @@ async def _ask(
     return Comparison(reading, asked_us - span_us <= reading.wall_us <= answered_us + span_us)
 
 
+def _by_address(members: Iterable[Member]) -> dict[str, NodeId]:
+    """Return one member for each address, which a dead member may share with its successor."""
+    return dict(sorted((member.address, member.node) for member in members if member.address))
+
+
 class ClockWatch:
     """Compares this node's clock with those of the other members."""
 
@@ -183,7 +188,7 @@ class ClockWatch:
 
         `host_id` is the host whose clock all members share, or None if the cluster spans several clocks. With `sample`,
         only those members and the ones not known to be serving are asked, unless one of them disagrees. Each round of
-        requests takes at most twice `CALL_TIMEOUT_US`, and the wait for a reply in a frame.
+        requests takes at most twice `CALL_TIMEOUT_US`, plus `queries.ROUND_TRIP_US_MAX`.
         """
         step_count = self._clock.time.step_count
         if sample is not None and not self._clock.contradicted:
@@ -208,7 +213,8 @@ class ClockWatch:
         """
         machine_count = len({self._machine, *map(machine_of_member, others.values())})
         comparisons: list[Comparison] = []
-        calls = [asyncio.ensure_future(call) for call in self._calls(others.values())]
+        addresses = _by_address(others.values())
+        calls = [asyncio.ensure_future(compare(self._env, self._clock, address)) for address in addresses]
         try:
             while pending := [call for call in calls if not call.done()]:
                 await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
@@ -226,10 +232,6 @@ class ClockWatch:
         self._update_fence(vote, host_id)
         return vote.agree_count >= vote.disagree_count and (vote.agree_count > 0 or machine_count < 3)
 
-    def _calls(self, members: Iterable[Member]) -> list[Coroutine[None, None, Comparison | None]]:
-        by_address = {member.address: member.node for member in members if member.address}
-        return [self._compare(node, address) for address, node in sorted(by_address.items())]
-
     async def _compare(self, node: NodeId, address: str) -> Comparison | None:
         if node in self.serving and self._queries.reaches(node):
             comparison = await _ask(self._clock, partial(self._queries.ask, node))
@@ -241,7 +243,8 @@ class ClockWatch:
         self, members: list[Member], others: Mapping[NodeId, Member], host_id: str | None
     ) -> list[Comparison]:
         asked_us = self._env.time.monotonic_us()
-        comparisons = self._of_members(await asyncio.gather(*self._calls(members)), others, host_id)
+        calls = [self._compare(node, address) for address, node in _by_address(members).items()]
+        comparisons = self._of_members(await asyncio.gather(*calls), others, host_id)
         self._record(members, others, comparisons, asked_us)
         return comparisons
 
