@@ -2,12 +2,14 @@
 
 import json
 from collections.abc import Callable
+from contextvars import copy_context
 from random import Random
 from typing import Any
 
 import pytest
 
 from txndb.errors import SqlError
+from txndb.sql.large_values import PAUSING, Pausing
 from txndb.sql.types.json import access, scanning, text
 
 SCALARS = (None, True, 0, -12, 10**25, 1.5, 1e30, "", "a", 'é"],\\', "x" * 30)
@@ -103,3 +105,17 @@ def test_member_of_jsonb_is_the_canonical_text_of_its_value():
         for index, (key, value) in enumerate(members.items()):
             expected = text.canonical(json.dumps(value))
             assert access.json_member(document, key) == access.item(array, index) == expected
+
+
+def test_short_document_is_split_once_for_all_its_members():
+    document = text.canonical('{"a": [1], "b": 2}')
+    assert text.split(document) is text.split(document)
+
+
+def test_long_document_is_split_in_one_call_only_where_nothing_can_pause(monkeypatch):
+    monkeypatch.setattr(text, "CACHED_CHARACTERS_MAX", 0)
+    monkeypatch.setattr(text, "LOADED_AT_ONCE_MAX", 0)
+    assert text.split("[1, 2]") is None
+    leaseholder = copy_context()
+    leaseholder.run(PAUSING.set, Pausing.SKIPPED)
+    assert list(map(bytes, leaseholder.run(text.split, "[1, 2]"))) == [b"1", b"2"]

@@ -1,8 +1,8 @@
 """JSON access and update operators: `-> ->> #> #>> @> <@ ? ?| ?& || - #-`, jsonb_set and related functions.
 
-For jsonb, a value is loaded into Python objects (`text.load`). For json, the result must preserve the text as the user
-wrote it, so those operators scan the text and return a slice of it. So does `->` for jsonb, because a part of a
-canonical text is canonical, and printing it again would cost far more.
+For json, the result must preserve the text as the user wrote it, so those operators scan the text and return a slice of
+it. So does `->` for jsonb, because a part of a canonical text is canonical, and printing it again would cost far more.
+The other operators load a jsonb value into Python objects (`text.load`).
 """
 
 from __future__ import annotations

@@ -43,7 +43,7 @@ from txndb.sql.types.json.scanning import WINDOW_LENGTH, Container, decoder, sca
 from txndb.sql.types.numeric.decimals import format_numeric, parse_numeric
 
 CACHED_CHARACTERS_MAX: Final = 10_000
-"""`load` caches its result for JSONB texts that are shorter than this."""
+"""`load` and `split` cache their results for texts that are shorter than this."""
 _ZERO_ESCAPE: Final = re.compile(r"(?<!\\)(?:\\\\)*\\u0000")
 STRING_CHARACTERS_MAX: Final = 64 * 1024 * 1024
 """The limit on the length of a string with its escapes, which is parsed in one step."""
@@ -203,9 +203,8 @@ def load(text: str) -> Any:
     if len(text) < CACHED_CHARACTERS_MAX:
         return _kept(text)
     pause(len(text) // 256)
-    if len(text) <= LOADED_AT_ONCE_MAX or PAUSING.get() is Pausing.SKIPPED:
-        size = _loaded_bytes(text, 0, len(text)) if len(text) > LOADED_AT_ONCE_MAX // 8 else 0
-        check_room(size)
+    if _is_parsed_at_once(text):
+        size = _check_room_to_parse(text)
         return tracked(_load(text), size)
     progress = Progress()
     return progress.finish(scan_whole(text, _read, partial(_load_container, progress)))
@@ -216,16 +215,27 @@ def split(text: str) -> dict[str, msgspec.Raw] | list[msgspec.Raw] | None:
 
     Return None if the text cannot be split in one call, because it is too long or deep, or has a lone surrogate.
     """
-    if len(text) >= CACHED_CHARACTERS_MAX:
-        if len(text) > LOADED_AT_ONCE_MAX:
+    try:
+        if len(text) < CACHED_CHARACTERS_MAX:
+            return _kept_split(text)
+        if not _is_parsed_at_once(text):
             return None
         pause(len(text) // 256)
-        if len(text) > LOADED_AT_ONCE_MAX // 8:
-            check_room(_loaded_bytes(text, 0, len(text)))
-    try:
+        _check_room_to_parse(text)
         return _split(text)
     except (msgspec.DecodeError, RecursionError):
         return None
+
+
+def _is_parsed_at_once(text: str) -> bool:
+    return len(text) <= LOADED_AT_ONCE_MAX or PAUSING.get() is Pausing.SKIPPED
+
+
+def _check_room_to_parse(text: str) -> int:
+    """Raise 53200 unless the parts of a text fit into memory. Return their size, or 0 if it is negligible."""
+    size = _loaded_bytes(text, 0, len(text)) if len(text) > LOADED_AT_ONCE_MAX // 8 else 0
+    check_room(size)
+    return size
 
 
 def _loaded_bytes(text: str, start: int, end: int) -> int:
@@ -250,6 +260,7 @@ def _load_container(progress: Progress, text: str, start: int) -> tuple[Any, int
 
 
 _kept: Final = lru_cache(maxsize=512)(_load)
+_kept_split: Final = lru_cache(maxsize=64)(_split)
 
 
 def quote(text: str) -> str:
