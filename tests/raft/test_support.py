@@ -2,7 +2,15 @@
 
 import pytest
 
-from txndb.raft.support import DISTANT_WANTED_US, OVERDUE_US, WANTED_US, Cover, NodeSupport
+from txndb.raft.support import (
+    DISTANT_WANTED_US,
+    OVERDUE_US,
+    SERIES_PAUSE_US,
+    WANTED_US,
+    WANTED_US_MIN,
+    Cover,
+    NodeSupport,
+)
 
 LEADER, FOLLOWER = 1, 2
 INTERVAL_US = 100_000
@@ -26,9 +34,9 @@ def exchange(leader, follower, now_us, round_trip_us=0):
 @pytest.mark.parametrize(
     ("round_trip_us", "last_request_us", "wanted_us"),
     [
-        (500, WANTED_US // 2, WANTED_US // 2 + OVERDUE_US),
-        (500, WANTED_US, WANTED_US),
-        (500, 2 * WANTED_US, OVERDUE_US),
+        (500, WANTED_US // 2, WANTED_US // 2 + WANTED_US_MIN),
+        (500, SERIES_PAUSE_US, WANTED_US),
+        (500, 2 * SERIES_PAUSE_US, WANTED_US_MIN),
         (50_000, INTERVAL_US, DISTANT_WANTED_US),
         (50_000, 2 * WANTED_US, DISTANT_WANTED_US),
     ],
@@ -40,6 +48,18 @@ def test_heartbeats_end_some_time_after_the_last_request(round_trip_us, last_req
     ticks_us = range(last_request_us, 2 * DISTANT_WANTED_US, INTERVAL_US // 2)
     sent_us = [now_us for now_us in ticks_us if leader.take_heartbeats(now_us, INTERVAL_US)]
     assert sent_us == list(range(last_request_us, last_request_us + wanted_us, INTERVAL_US))
+
+
+def test_pause_of_the_leader_after_a_lone_request_leaves_no_reply_owed():
+    leader = process()
+    follower = process()
+    exchange(leader, follower, 0)
+    support = leader.supports[FOLLOWER]
+    support.want(1)
+    ((_, heartbeat),) = leader.take_heartbeats(WANTED_US, INTERVAL_US)
+    leader.on_reply(FOLLOWER, follower.on_heartbeat(LEADER, heartbeat, WANTED_US), WANTED_US)
+    assert not leader.take_heartbeats(2 * WANTED_US, INTERVAL_US)
+    assert support.want(2 * WANTED_US)
 
 
 def test_leader_stops_waiting_for_an_overdue_reply_until_one_arrives():

@@ -35,14 +35,14 @@ INCARNATION_SHIFT: Final = 40
 """Epochs and the numbers of quiescences have their node's incarnation above this many bits of a counter."""
 NO_TIME: Final = -1
 WANTED_US: Final = 2_000_000
-"""Heartbeats to a node continue after a request for as long as requests have been needing them, but at most this long.
-
-So a lone request, such as the periodic check of a background job, causes only a few.
-"""
+"""The longest that heartbeats to a near node continue after the last request that needed them."""
+WANTED_US_MIN: Final = 250_000
+"""They outlast a series of requests by its length plus this time, so a background job's lone read causes only a few."""
+SERIES_PAUSE_US: Final = 3_000_000
+"""A longer pause ends a series of requests."""
 NEAR_US: Final = 10_000
 DISTANT_WANTED_US: Final = 30_000_000
-"""They continue for this long if a round trip takes longer than `NEAR_US`, because the next request would wait for one.
-"""
+"""Heartbeats continue for this long if a round trip exceeds `NEAR_US`, because the next request would wait for one."""
 OVERDUE_US: Final = 250_000
 """A leader no longer waits for the reply of a node that has owed one for this long."""
 
@@ -110,10 +110,10 @@ class Support:
         """The epoch, the echoed time and the count of withdrawals, all from the reply to the newest heartbeat."""
         self.withdrawn: dict[int, int] = {}
         self.sent_us = NO_TIME
-        self.wanted_until_us = NO_TIME
+        self._wanted_until_us = NO_TIME
         self._is_distant = False
         self._first_request_us = self._last_request_us = NO_TIME
-        """The latest series of requests in which no pause exceeded `WANTED_US`."""
+        """The bounds of the latest series of requests."""
         self._owed_since_us = NEVER_US
         """Since when a leader has needed a newer reply."""
 
@@ -133,13 +133,17 @@ class Support:
 
     def want(self, now_us: int) -> bool:
         """Ask for heartbeats to the node, and return whether it is still worth waiting for its reply."""
-        if self._last_request_us == NO_TIME or now_us > self._last_request_us + WANTED_US:
+        if self._last_request_us == NO_TIME or now_us > self._last_request_us + SERIES_PAUSE_US:
             self._first_request_us = now_us
         self._last_request_us = now_us
-        series_us = min(now_us - self._first_request_us + OVERDUE_US, WANTED_US)
-        self.wanted_until_us = now_us + (DISTANT_WANTED_US if self._is_distant else series_us)
+        series_us = min(now_us - self._first_request_us + WANTED_US_MIN, WANTED_US)
+        self._wanted_until_us = now_us + (DISTANT_WANTED_US if self._is_distant else series_us)
         self._owed_since_us = min(self._owed_since_us, now_us)
         return now_us - self._owed_since_us < OVERDUE_US
+
+    def is_wanted(self, now_us: int) -> bool:
+        """Return whether the node should get heartbeats. One follows each request, or its reply would stay owed."""
+        return now_us < self._wanted_until_us or self.sent_us < self._last_request_us
 
     def covers(self, group: int, quiescence: int, epoch: int) -> bool:
         """Return whether `acked_us` counts for a follower that has acknowledged a quiescence in an epoch."""
@@ -181,7 +185,7 @@ class NodeSupport:
         due = []
         for node, support in self.supports.items():
             is_recent = support.sent_us != NO_TIME and now_us < support.sent_us + interval_us
-            if now_us < support.wanted_until_us and not is_recent:
+            if support.is_wanted(now_us) and not is_recent:
                 support.sent_us = now_us
                 due.append((node, NodeHeartbeat(self._incarnation, now_us, support.epoch, support.confirmed)))
         return due
