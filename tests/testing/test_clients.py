@@ -4,6 +4,8 @@ import asyncio
 import gc
 import queue
 import random
+import subprocess
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -185,6 +187,27 @@ def test_client_that_waits_for_a_real_lock_is_reported(world, monkeypatch):
     lock = threading.Lock()
     with lock, pytest.raises(UsageError, match="blocked outside the simulation"):
         world.run(lock.acquire)
+
+
+SUSPENDED = """
+import os
+from txndb.testing.virtual import scheduler
+from txndb.testing.world import SimulatedCluster
+
+scheduler.BLOCKED_S = 1.0
+with SimulatedCluster(nodes=1) as world:
+    print(world.run(lambda: os.system("kill -STOP $PPID; sleep 1.2; kill -CONT $PPID; sleep 0.1")))
+"""
+
+
+@pytest.mark.breadth(
+    reason="It needs a process of its own, and the gate tests the report of a blocked client."
+)
+def test_suspension_of_the_process_is_not_taken_for_a_blocked_client():
+    assert (
+        subprocess.run([sys.executable, "-c", SUSPENDED], capture_output=True, text=True, check=True).stdout
+        == "[0]\n"
+    )
 
 
 def test_misuse_is_explained(world):

@@ -36,6 +36,8 @@ BLOCKED_S: Final = 10.0
 """A client counts as blocked if it keeps its turn for this much real time without computing."""
 SPINNING_S: Final = 30.0
 """A client counts as an endless loop if one turn takes this much processor time."""
+_BLOCKED_WAITS: Final = 5
+"""`BLOCKED_S` passes in this many waits, so that a suspension of the whole process, as by Ctrl-Z, ends only one."""
 _LONG_TURN_S: Final = 0.2
 """If a longer turn is interrupted, its client is not expected to reach the next wait by itself."""
 _IDLE_SHARE: Final = 0.02
@@ -190,8 +192,9 @@ class ClientThread:
         limit_s = time.process_time() + SPINNING_S
         while True:
             used_s = time.process_time()
-            with suppress(Empty):
-                return self._turn_ends.get(timeout=BLOCKED_S)
+            for _ in range(_BLOCKED_WAITS):
+                with suppress(Empty):
+                    return self._turn_ends.get(timeout=BLOCKED_S / _BLOCKED_WAITS)
             frame = sys._current_frames().get(self.thread.ident or 0)
             is_idle = time.process_time() - used_s < _IDLE_SHARE * BLOCKED_S
             if frame is not None and (is_idle or time.process_time() > limit_s):
