@@ -52,9 +52,8 @@ def test_core_packages_have_simple_assignments_and_descriptive_names(package):
 def test_sqlstates_are_written_as_named_constants_instead_of_string_literals():
     codes = {code for name, code in vars(SqlState).items() if name.isupper()}
     literals = []
-    for path, node in nodes_in(
-        PACKAGE, containing=r"""["'][0-9A-Z]{5}["']|(sql_error|SqlError)\(\s*["'0-9]"""
-    ):
+    suspects = rf"""["']({"|".join(sorted(codes))})["']|(sql_error|SqlError)\(\s*["'0-9]"""
+    for path, node in nodes_in(PACKAGE, containing=suspects):
         match node:
             case ast.Call(func=ast.Name(id="sql_error" | "SqlError"), args=[ast.Constant(), *_]):
                 literals.append(f"{path}:{node.lineno}")

@@ -32,7 +32,7 @@ TEXT_SUFFIXES = {
     "",
 }
 LEFTOVERS = re.compile(r"\b(TODO|FIXME|XXX|HACK|WIP)\b|NotImplementedError")
-MACHINE_PATHS = re.compile(r"(?<![\w.])/(work|root|home/\w+)/")
+MACHINE_PATHS = re.compile(r"/(?<![\w.]/)(work|root|home/\w+)/")  # A leading literal makes the search fast.
 GENERATED = {"txndb/sql/parse/grammar.tables"}
 
 
@@ -135,9 +135,10 @@ def test_source_has_no_todo_markers_or_stubs() -> None:
 def test_files_contain_no_machine_specific_paths() -> None:
     found = []
     for path in texts():
-        for number, line in enumerate(path.read_text("utf-8").splitlines(), 1):
-            if MACHINE_PATHS.search(line):
-                found.append(f"{name(path)}:{number}")
+        text = path.read_text("utf-8")
+        for match in MACHINE_PATHS.finditer(text):
+            number = 1 + text.count("\n", 0, match.start())
+            found.append(f"{name(path)}:{number}")
     assert found == []
 
 
