@@ -57,9 +57,8 @@ class ClockQueries:
                 reading = await self._waiting[peer, query]
         finally:
             del self._waiting[peer, query]
-        if (
-            now_us() - asked_us > ROUND_TRIP_US_MAX
-        ):  # A busy event loop may deliver the reply before the timeout.
+        # A busy event loop may deliver a late reply before the timeout.
+        if now_us() - asked_us > ROUND_TRIP_US_MAX:
             raise TimeoutError
         return reading
 
