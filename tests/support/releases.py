@@ -26,6 +26,7 @@ RELEASES = {
     19: "228b27da",
     20: "ae3c2990",
     21: "ccaa2a45",
+    22: "52b73a52",
 }
 """The Git commit that stands for each earlier release, by that release's cluster version."""
 LAST_RELEASE = RELEASES[max(RELEASES)]

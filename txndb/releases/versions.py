@@ -8,14 +8,21 @@ from __future__ import annotations
 
 from typing import Final
 
-RELEASE: Final = "0.22.0.dev0"
+RELEASE: Final = "0.23.0.dev0"
 """The version of this program. Its minor number is `BINARY_VERSION`, and only a release lacks the ending `.dev0`."""
-BINARY_VERSION: Final = 22
+BINARY_VERSION: Final = 23
 """The newest cluster version that this program understands. Each release that adds a format or a message raises it."""
+PREVIOUS_VERSION: Final = 22
+"""The cluster version of the previous release, which is the oldest that this program runs at."""
 
 
 class Since:
     """The first cluster version of each feature."""
+
+    COMPATIBILITY_NONE: Final = 23
+    """A role, database or routine may store `none` as its `txndb.compatibility`."""
+    CORRECTION_JOBS: Final = 23
+    """A job corrects the definitions that were stored with a wrong meaning, and rebuilds their indexes."""
 
     CATALOG_READ_SETS: Final = 2
     """DDL reports which catalog lookups it changes, so that it conflicts only with their users (rule D9) instead of
