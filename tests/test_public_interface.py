@@ -14,12 +14,10 @@ import pytest
 from tests.support import public_names
 from tests.support.public_names import Interface
 from tests.support.releases import LAST_RELEASE, extract
-from txndb.releases.aliases import ALIASES
 
 ROOT = Path(__file__).parents[1]
 GENERATED_PAGES = ("docs/reference/metrics.md", "docs/reference/settings.md")
 SYSTEM_TABLES_PAGE = "docs/reference/system-tables.md"
-ALIAS_COUNT = 200
 
 
 @pytest.fixture(scope="module")
@@ -85,10 +83,6 @@ def test_manual_lists_the_modules_that_are_compared():
     page = (ROOT / "docs/reference/public-interface.md").read_text("utf-8")
     listed = re.findall(r"`(txndb[\w.]*)`", "".join(re.findall(r"^\| `txndb[^|]*", page, re.MULTILINE)))
     assert sorted(listed) == sorted([*public_names.MODULES, *public_names.SINGLE_NAMES])
-
-
-def test_modules_that_move_get_no_further_aliases():
-    assert len(ALIASES) == ALIAS_COUNT
 
 
 def interface_of(source):

@@ -9,18 +9,14 @@ driver's list, because reading that would import the driver. A test checks that 
 from __future__ import annotations
 
 import importlib
-import sys
 from typing import TYPE_CHECKING, Any
 
-from txndb.releases.aliases import ALIASES, AliasImporter
 from txndb.releases.versions import RELEASE
 
 if TYPE_CHECKING:
     from txndb.client import *  # noqa: F403 - `__all__` below says which
 
 __version__ = RELEASE
-
-sys.meta_path.append(AliasImporter())
 
 __all__ = [
     "BINARY",
@@ -72,8 +68,8 @@ __all__ = [
 
 
 def __getattr__(name: str) -> Any:
-    """Import a name from the driver, or a module under its former name, on first use (PEP 562)."""
-    if name == "errors" or f"{__name__}.{name}" in ALIASES:
+    """Import a name from the driver, or the module `errors`, on first use (PEP 562)."""
+    if name == "errors":
         return importlib.import_module(f"{__name__}.{name}")
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

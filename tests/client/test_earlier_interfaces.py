@@ -43,20 +43,3 @@ def test_protocol_session_takes_its_modes_directly(embedded):
 
 def test_shell_offers_its_query_of_databases(embedded):
     assert embedded().execute(describe.DATABASES, ["^defaultdb$"]).fetchall() == [("defaultdb", "root")]
-
-
-@pytest.mark.parametrize("name", ["broken", "transaction", "protocol_session", "executemany", "set_session"])
-def test_program_keeps_its_own_attribute_under_a_newer_name(embedded, name):
-    conn = embedded()
-    setattr(conn, name, "mine")
-    assert txndb.run_transaction(conn, lambda _: getattr(conn, name)) == "mine"
-    with sa.create_engine("txndb://", creator=lambda: conn).connect() as wrapped:
-        with pytest.raises(sa.exc.DBAPIError) as caught:
-            wrapped.exec_driver_sql("SELECT 1 / 0")
-        assert not caught.value.connection_invalidated
-
-
-def test_program_keeps_its_own_attribute_on_a_cursor(embedded):
-    cursor = embedded().execute("SELECT 1")
-    cursor.pgresult = cursor.fetchall()
-    assert cursor.pgresult == [(1,)]

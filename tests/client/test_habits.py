@@ -90,8 +90,6 @@ def test_lastrowid_warns_once_the_cursor_has_inserted(conn) -> None:
         with pytest.warns(txndb.ConnectionWarning, match="RETURNING") as caught:
             assert inserter.lastrowid is None
         assert caught[0].filename == __file__
-    cursor.lastrowid = 7
-    assert cursor.lastrowid == 7
 
 
 def test_notices_are_cleared_by_reading_them_but_not_by_testing_them(conn) -> None:

@@ -17,7 +17,6 @@ from txndb.client.notices import Notices
 from txndb.client.placeholders import Parameters
 from txndb.client.protocol_session import ProtocolSession
 from txndb.client.queries import Query
-from txndb.client.replaceable import ReplaceableProperty
 from txndb.client.rows import RowFactory, RowFormat, row_format_of
 
 
@@ -141,7 +140,7 @@ class ConnectionState:
     def row_factory(self, factory: RowFactory | None) -> None:
         self._row_format = row_format_of(factory)
 
-    @ReplaceableProperty
+    @property
     def protocol_session(self) -> ProtocolSession:
         """The session beneath this connection."""
         return self._session
@@ -156,7 +155,7 @@ class ConnectionState:
         """Whether the connection to the server was lost during a transaction. Statements fail until `rollback`."""
         return self._session.lost
 
-    @ReplaceableProperty
+    @property
     def broken(self) -> bool:
         """Whether the connection to the server was lost, and has not been replaced. `close` does not change this."""
         session = self._session

@@ -13,7 +13,6 @@ from functools import cache
 from typing import Final
 
 from txndb.client.diagnostics import Diagnostics
-from txndb.client.replaceable import ReplaceableProperty
 from txndb.errors import TxndbError
 from txndb.errors.conditions import codes_by_condition
 from txndb.errors.sqlstate import SqlState
@@ -70,13 +69,13 @@ class Error(Exception):
         if hint:
             self.add_note(f"HINT:  {hint}")
 
-    @ReplaceableProperty
+    @property
     def diag(self) -> Diagnostics:
         """The error's fields by name, such as `constraint_name`."""
         own = {"C": self.sqlstate, "M": self.message, "D": self.detail, "H": self.hint}
         return Diagnostics.of(self.fields | own)
 
-    @ReplaceableProperty
+    @property
     def pgcode(self) -> str | None:
         """The SQLSTATE under psycopg2's name, or None."""
         return self.sqlstate or None

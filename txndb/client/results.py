@@ -10,7 +10,6 @@ from txndb.client import dataframes
 from txndb.client.errors import InterfaceError, ProgrammingError, warn
 from txndb.client.handover import HandedRows
 from txndb.client.loading import Loaders, load_row, load_rows, precision_and_scale
-from txndb.client.replaceable import ReplaceableProperty
 from txndb.client.rows import ResultHeader, RowFactory, RowFormat, RowMaker, row_format_of
 from txndb.client.wire import RawResult
 from txndb.pgwire.backend import Column
@@ -96,7 +95,7 @@ class Results(Generic[C]):
             self._description = tuple(map(_describe, self._columns))
         return self._description
 
-    @ReplaceableProperty
+    @property
     def pgresult(self) -> ResultHeader | None:
         """The columns of the result set, for the factories in `psycopg.rows`."""
         return None if self._columns is None else ResultHeader(self._columns)
@@ -121,13 +120,13 @@ class Results(Generic[C]):
         """The command tag of the last statement, such as INSERT 0 1."""
         return self._tag
 
-    @ReplaceableProperty
+    @property
     def lastrowid(self) -> None:
         """None, because rows have no ids. After an INSERT, reading this warns, lest the program store None as a key."""
         if self._has_inserted:
             warn("lastrowid is always None: write INSERT ... RETURNING id, and read the key with fetchone()")
 
-    @ReplaceableProperty
+    @property
     def closed(self) -> bool:
         """Whether `close` was called on this cursor."""
         return self._connection is None

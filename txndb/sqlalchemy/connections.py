@@ -17,7 +17,6 @@ from txndb.client.connection_state import session_of
 from txndb.client.placeholders import Parameters
 from txndb.client.protocol_session import ProtocolSession
 from txndb.client.queries import Query, query_text
-from txndb.client.replaceable import ReplaceableProperty
 from txndb.client.results import Row
 from txndb.client.waiting import BLOCKING, Steps, finish
 
@@ -94,12 +93,12 @@ class PooledConnection(Connection):
         # Programs prepare a session when the pool makes it (SET search_path …), so the pool must see each new one.
         session.reconnects = False
 
-    @ReplaceableProperty
+    @property
     def modes(self) -> dict[str, str]:
         """The words that are sent with BEGIN, by their aspect."""
         return self._session.modes.clauses
 
-    @ReplaceableProperty
+    @property
     def ended_count(self) -> int:
         """The number of calls of `commit` and `rollback`."""
         return self._session.ended_count

@@ -395,11 +395,6 @@ class SimHost:
             self.note("is replaced: a misdirected write hit the unattested end of its log")
             self.wipe()
 
-    @property
-    def brain(self) -> Core | None:
-        """The name of `core` in earlier releases."""
-        return self.core
-
     def watch_stop(self, callback: Callable[[], None]) -> int:
         """Register a callback, run outside the process, for when a graceful stop disconnects clients. Return a key
         for `unwatch_stop`.
