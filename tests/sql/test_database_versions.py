@@ -191,3 +191,35 @@ def test_immutable_function_of_an_older_database_reads_input_as_before():
             assert await rows(session, "SELECT f()") == [(stored,)], expression
 
     run_async(scenario())
+
+
+@pytest.mark.parametrize("language", ["sql", "plpgsql"])
+@pytest.mark.parametrize(
+    ("own_object", "expression"),
+    [
+        ("FUNCTION casefold(t text) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT upper(t)'", "casefold(t)"),
+        ("DOMAIN point AS varchar(3)", "upper(t)::point::text"),
+        ('COLLATION pg_c_utf8 FROM "en-x-icu"', "CASE WHEN t < 'B' COLLATE pg_c_utf8 THEN 'ANN' END"),
+    ],
+)
+def test_an_immutable_routine_resolves_names_as_its_database_does(own_object, expression, language):
+    """The index was filled with the user's object, which a newer built-in of the same name must not replace."""
+
+    async def scenario():
+        database = Database()
+        session = await session_of(database, 18)
+        body = f"SELECT {expression}" if language == "sql" else f"BEGIN RETURN {expression}; END"
+        for sql in (
+            "ALTER DATABASE defaultdb FUNCTION_VERSION 15",
+            f"CREATE {own_object}",
+            f"CREATE FUNCTION login_of(t text) RETURNS text IMMUTABLE LANGUAGE {language} AS $${body}$$",
+            "CREATE TABLE users (name text)",
+            "CREATE UNIQUE INDEX ON users (login_of(name))",
+            "INSERT INTO users VALUES ('ann')",
+        ):
+            await rows(session, sql)
+        assert await rows(session, "SELECT login_of(name) FROM users") == [("ANN",)]
+        assert await rows(session, "SELECT name FROM users WHERE login_of(name) = 'ANN'") == [("ann",)]
+        assert await rows(session, "SELECT casefold('Ann')") == [("ann",)]
+
+    run_async(scenario())

@@ -355,7 +355,11 @@ class BindContext:
         If a built-in type has the same unqualified name, only schemas that take precedence over it are returned: none
         for a pg_catalog type, and those earlier in the search path for an extension's type.
         """
-        if len(parts) > 1 or not is_type_name(parts[0]) or yields_to_users(parts[0], self.info.postgres):
+        if (
+            len(parts) > 1
+            or not is_type_name(parts[0])
+            or yields_to_users(parts[0], self.info.prefers_built_in_names)
+        ):
             return self.schemas_of(parts, position)
         extension = TYPE_EXTENSIONS.get(parts[0].removeprefix("_"))
         return schemas_before(self.naming, extension, self.schemas_of(parts, position)) if extension else ()

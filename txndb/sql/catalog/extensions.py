@@ -137,7 +137,7 @@ def type_prefix(context: CatalogContext, oid: int) -> str:
 
     if extension:
         return member_prefix(context, extension, is_taken)
-    is_hidden = yields_to_users(name, context.info.postgres) and any(
+    is_hidden = yields_to_users(name, context.info.prefers_built_in_names) and any(
         is_taken(schema.id) for schema in catalog.schemas_named(here, context.info.search_path)
     )
     return "pg_catalog." if is_hidden else ""

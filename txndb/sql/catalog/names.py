@@ -142,7 +142,9 @@ def type_is_visible(context: CatalogContext, oid: int) -> bool:
     stored = by_oid(context, type_owner(oid)) if oid >= USER_TYPES else None
     if stored is None:
         return not type_prefix(context, oid)
-    if stored.name in YIELDING_NAMES and not yields_to_users(stored.name, context.info.postgres):
+    if stored.name in YIELDING_NAMES and not yields_to_users(
+        stored.name, context.info.prefers_built_in_names
+    ):
         return False
     return _user_type_oid(context, (stored.name,)) == oid - oid % 2
 
@@ -227,7 +229,7 @@ class CatalogNames:
         element = name.removeprefix("_")
         extension = TYPE_EXTENSIONS.get(element)
         is_built_in = is_type_name(name) and schemas in ([], ["pg_catalog"])
-        may_be_hidden = not schemas and yields_to_users(name, context.info.postgres)
+        may_be_hidden = not schemas and yields_to_users(name, context.info.prefers_built_in_names)
         if may_be_hidden or not is_built_in:
             if (oid := _user_type_oid(context, parts)) is not None:
                 return oid + array

@@ -276,6 +276,8 @@ class SessionInfo(msgspec.Struct):
     """The setting `row_security`. If False, a statement that row-level security would restrict fails instead."""
     postgres: PostgresVersion = POSTGRES_15
     """The version that the session behaves as."""
+    prefers_built_in_names: bool = True
+    """That flag of `PostgresVersion` for the running code. In a stored definition, the database decides it."""
     privileges_key: str = ""
     """`role_id`, `session_role_id`, `row_security` and `postgres`, encoded for plan cache keys."""
     planner_settings: PlannerSettings = PlannerSettings()

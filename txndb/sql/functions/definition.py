@@ -116,16 +116,12 @@ class Builtin:
     always_yields: bool = False
     """Whether users' functions take precedence in every mode, because each mode was released without this one."""
 
-    def yields_to_users(self, postgres: PostgresVersion) -> bool:
-        """Whether a user's function of the same name takes precedence, in a session that behaves as that version.
+    def yields_to_users(self, prefers_built_in_names: bool) -> bool:
+        """Whether a user's function of the same name takes precedence.
 
         Schemas may have defined the name before txndb did, and their calls must keep their meaning.
         """
-        return (
-            self.always_yields
-            or self.since_postgres > postgres.major
-            or (bool(self.since_postgres) and not postgres.prefers_built_in_names)
-        )
+        return self.always_yields or (bool(self.since_postgres) and not prefers_built_in_names)
 
     @property
     def args(self) -> tuple[int, ...]:

@@ -30,7 +30,6 @@ from txndb.releases.versions import Since
 from txndb.sql.types import cubes, embeddings, hstore, ltree, points, typmods, xmltext
 from txndb.sql.types import representations as values
 from txndb.sql.types.collations import Collation
-from txndb.sql.types.postgres_versions import PostgresVersion
 from txndb.sql.types.representations import Representation, ValueKind
 
 P = ParamSpec("P")
@@ -620,11 +619,11 @@ def is_type_name(name: str) -> bool:
     return name in _BY_NAME
 
 
-def yields_to_users(name: str, postgres: PostgresVersion) -> bool:
+def yields_to_users(name: str, prefers_built_in_names: bool) -> bool:
     """Whether a user's type takes precedence over the type of pg_catalog with this name, or over its array type."""
     element = name.removeprefix("_")
     return element in YIELDING_NAMES and (
-        YIELDING_NAMES[element] is Precedence.USERS or not postgres.prefers_built_in_names
+        YIELDING_NAMES[element] is Precedence.USERS or not prefers_built_in_names
     )
 
 

@@ -77,9 +77,7 @@ def find_collation(st: BindContext, name: ast.Name, position: int = 0) -> Collat
         if name.name == DEFAULT.name:
             return st.collation or DEFAULT
         # Earlier releases let a user's collation have such a name. A name in a stored definition has no position.
-        may_be_hidden = (
-            name.name in NEWER_COLLATIONS and name.pos and not st.info.postgres.prefers_built_in_names
-        )
+        may_be_hidden = name.name in NEWER_COLLATIONS and name.pos and not st.info.prefers_built_in_names
         is_hidden = may_be_hidden and name.schema is None and user_collation(st, name) is not None
         if not is_hidden and (found := built_in(name.name)) is not None:
             return found

@@ -152,7 +152,7 @@ def choose_overload(
         call.name[-1] in FUNCTION_EXTENSIONS and may_name_built_in(st.naming, call.name)
     )
     if may_be_built_in and not (names or call.oid) and (own := _built_in(st, call, actual)) is not None:
-        yields = own.yields_to_users(st.info.postgres) or _is_not_installed(st, call.name[-1])
+        yields = own.yields_to_users(st.info.prefers_built_in_names) or _is_not_installed(st, call.name[-1])
         if yields and (found := _best(call, candidates, actual, domains)):
             return found
         candidates.append(Overload(None, own.args, rank=_built_in_rank(st, call)))

@@ -39,9 +39,12 @@ class Identity:
         self._semantics_key = ""
 
     def note_semantics(self, semantics: Semantics) -> None:
-        """Keep the plans that are made under different semantics apart in the caches."""
+        """Resolve names by these semantics, and keep the plans of different semantics apart in the caches."""
+        info = self._functions.info
+        postgres = semantics.postgres if semantics.is_stored else info.postgres
+        info.prefers_built_in_names = postgres.prefers_built_in_names
         self._semantics_key = f" {semantics.major} {semantics.is_stored} {semantics.is_upgraded}"
-        self._functions.info.privileges_key = self._roles_key + self._semantics_key
+        info.privileges_key = self._roles_key + self._semantics_key
 
     def permit(self, key: str, value: str | None) -> None:
         """Raise 42501 unless the session may set a parameter in `settings.GUARDED` to this value."""
