@@ -57,7 +57,6 @@ from txndb.sql.replication.functions import SlotFunctions
 from txndb.sql.replication.slots import read_slot_protections
 from txndb.sql.replication.status import slot_tables
 from txndb.sql.session.blocks.block import reading
-from txndb.sql.session.configuration.settings import Settings
 from txndb.sql.session.logins import Login, find_login, login_in
 from txndb.sql.session.planning.asof import follower_function
 from txndb.sql.session.session import Session
@@ -71,7 +70,7 @@ from txndb.sql.subscriptions.status import subscription_tables
 from txndb.sql.system import system_schemas
 from txndb.sql.system.dropped import dropped_objects_table
 from txndb.sql.system.object_versions import object_versions_table
-from txndb.sql.types.postgres_versions import COMPATIBILITY, POSTGRES_15, POSTGRES_VERSIONS
+from txndb.sql.types.postgres_versions import POSTGRES_18
 from txndb.txn.api import Lock, ProgramCompiler, ReadView, Txn
 from txndb.txn.run import run
 from txndb.txn.tracing import Span
@@ -193,11 +192,7 @@ class SqlNode:
         async def write(txn: Txn) -> None:
             (version,) = await txn.get([VERSION_KEY], Lock.EXCLUSIVE)
             if version is None:
-                mode = self.creator_mode or Settings(self.services.settings).get(COMPATIBILITY)
-                postgres = POSTGRES_VERSIONS.get(
-                    mode.lower(), POSTGRES_15
-                )  # The login refuses an unknown mode.
-                versions = default_versions(postgres, self._node.version_in_use)
+                versions = default_versions(POSTGRES_18, self._node.version_in_use)
                 first = self._node.options.first_counters
                 for key, value in bootstrap_rows(
                     versions, first.catalog_version, first.object_id, first.rowid

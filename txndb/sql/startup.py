@@ -189,7 +189,11 @@ async def open_maintenance_session(
     if not isinstance(database, DatabaseDesc):
         database = catalog.databases()[0]
     options = dict.fromkeys(("statement_timeout", "transaction_timeout", "lock_timeout"), "0")
-    options |= {"default_transaction_read_only": "off", COMPATIBILITY: "postgres15"}
+    options |= {
+        "default_transaction_read_only": "off",
+        COMPATIBILITY: "none",
+        "default_transaction_isolation": "serializable",
+    }
     options |= {"application_name": name, "search_path": search_path}
     return _new_session(services, catalog, role, database, options)
 
@@ -210,7 +214,7 @@ def _new_session(
     context.functions.catalog = catalog.tracking(None)
     context.login_version = catalog.version
     _apply_defaults(context.settings, role, database, options)
-    info.postgres = context.settings.adopt_postgres_version()
+    info.has_snapshot_isolation = context.settings.adopt_isolation_preset()
     context.adopt_semantics()
     assign_tenant(context, context.functions.catalog)
     context.apply_settings()

@@ -30,7 +30,7 @@ BASE_PARAMETERS: Final = {
     "IntervalStyle": "postgres",
     "is_superuser": "on",
     "server_encoding": "UTF8",
-    "server_version": "15.0",
+    "server_version": "18.0",
     "standard_conforming_strings": "on",
     "TimeZone": "UTC",
 }

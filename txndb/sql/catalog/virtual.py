@@ -51,7 +51,7 @@ from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.functions.registry import overload_for, signatures_of
 from txndb.sql.parse.keywords import words
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.postgres_versions import BY_MAJOR, POSTGRES_15, PostgresVersion
+from txndb.sql.types.postgres_versions import BY_MAJOR, POSTGRES_18, PostgresVersion
 from txndb.txn.api import ReadView, Txn
 
 
@@ -274,8 +274,10 @@ class SessionInfo(msgspec.Struct):
     """The database's non-default locale settings, keyed by their pg_database columns `datcollate` and `datctype`."""
     row_security: bool = True
     """The setting `row_security`. If False, a statement that row-level security would restrict fails instead."""
-    postgres: PostgresVersion = POSTGRES_15
+    postgres: PostgresVersion = POSTGRES_18
     """The version that the session behaves as."""
+    has_snapshot_isolation: bool = False
+    """Whether REPEATABLE READ is snapshot isolation instead of serializable, as `txndb.compatibility` selects."""
     prefers_built_in_names: bool = True
     """That flag of `PostgresVersion` for the running code. In a stored definition, the database decides it."""
     privileges_key: str = ""

@@ -29,7 +29,6 @@ from txndb.sql.catalog.text_search import find_search_oid
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.acl.roles import must_manage
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.objects.database_versions import following_mode
 from txndb.sql.ddl.objects.databases import store_template
 from txndb.sql.ddl.role_names import find_role, must_not_be_reserved
 from txndb.sql.parse import ast
@@ -50,7 +49,7 @@ from txndb.sql.session.monitoring.audit import audit_line
 from txndb.sql.session.parameters import DATABASE_VERSION_SETTINGS, TRANSACTION_PARAMETERS, FunctionParameters
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
-from txndb.sql.types.postgres_versions import COMPATIBILITY, POSTGRES_VERSIONS
+from txndb.sql.types.postgres_versions import COMPATIBILITY
 from txndb.sql.types.search.configurations import built_in_oid
 
 
@@ -166,10 +165,11 @@ async def alter_settings(
             if name.lower() in TENANT_SETTINGS:
                 c.needs("weights and limits of tenants", node.pos, Since.TENANTS)
             checked = session.context.settings.check(name, value)
-            if name.lower() == COMPATIBILITY and isinstance(owner, DatabaseDesc) and node.role is None:
-                owner = following_mode(c, owner, POSTGRES_VERSIONS[checked])
             warn_if_misleading(name, value, session.context.locks.warn)
-            kept.append(Setting(name.lower(), value, role_id))
+            # Release 0.22 knows `none` only as `postgres15`.
+            is_none = name.lower() == COMPATIBILITY and checked == "none"
+            is_too_new = is_none and c.kv.version_in_use < Since.COMPATIBILITY_NONE
+            kept.append(Setting(name.lower(), "postgres15" if is_too_new else value, role_id))
         c.apply([msgspec.structs.replace(owner, settings=tuple(kept))])
         session.services.disk_reserve.check(c, node, c.x.catalog, c.catalog)
         await attempt.settle(c.catalog)

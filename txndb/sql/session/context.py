@@ -180,7 +180,7 @@ class SessionContext:
         self.reads_only = settings.get("default_transaction_read_only") == "on"
         self.isolation = settings.get("default_transaction_isolation")
         self.reads_snapshots = self.isolation in WEAK_LEVELS or (
-            self.isolation == REPEATABLE_READ and self.info.postgres.has_snapshot_isolation
+            self.isolation == REPEATABLE_READ and self.info.has_snapshot_isolation
         )
         self.may_batch = settings.get("txndb.batch_statements") == "on"
         self.log_statement = settings.get("log_statement")

@@ -77,7 +77,7 @@ async def set_modes(
     _note_deferrable(transactions, modes.deferrable)
     old_isolation = block.isolation
     if modes.isolation is not None:
-        block.set_isolation(modes.isolation, transactions.context.info.postgres)
+        block.set_isolation(modes.isolation, transactions.context.info.has_snapshot_isolation)
     needs_new_view = (
         block.read_only and block.isolation != old_isolation
     )  # one snapshot, or one per statement

@@ -86,5 +86,5 @@ class FunctionParameters:
         if block is not None and key == "transaction_read_only":
             block.set_read_only(checked == "on")
         elif block is not None and key == "transaction_isolation":
-            block.set_isolation(checked, self._context.info.postgres)
+            block.set_isolation(checked, self._context.info.has_snapshot_isolation)
         return checked

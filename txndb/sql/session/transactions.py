@@ -138,7 +138,7 @@ class Transactions:
             block.txn.allow_reclaim()
             block.catalog_use.session = self.context.info
         block.writes_refused = needs_snapshot_per_statement
-        block.set_isolation(level, self.context.info.postgres)
+        block.set_isolation(level, self.context.info.has_snapshot_isolation)
         block.limit_waits(self.context.timeouts.lock_us, self.context.timeouts.deadlock_us)
         if not read_only:
             self._retry_count = 0 if age is None else min(self._retry_count + 1, YIELD_DELAY_STEPS_MAX)

@@ -156,7 +156,7 @@ def pg_settings(view: View) -> Iterator[Row]:
             "min_val": low,
             "max_val": high,
             "enumvals": one.choices or None,
-            "boot_val": view.info.postgres.defaults.get(key, one.default),
+            "boot_val": one.default,
             "reset_val": default,
             "pending_restart": False,
         }

@@ -18,10 +18,6 @@ class PostgresVersion(msgspec.Struct, frozen=True):
 
     major: int
     """It selects among catalog entries that state their own versions. Behavior depends on the flags instead."""
-    defaults: dict[str, str]
-    """The defaults that replace those of `settings.tables`. A value that is set anywhere else overrides them."""
-    has_snapshot_isolation: bool = False
-    """REPEATABLE READ is snapshot isolation, instead of serializable."""
     prefers_built_in_names: bool = False
     """A built-in function, type or collation that txndb 0.16 added follows the search path. Otherwise a user's
     object of the same name takes precedence.
@@ -113,19 +109,8 @@ class PostgresVersion(msgspec.Struct, frozen=True):
 
 
 FLAGS: Final = tuple(field.name for field in msgspec.structs.fields(PostgresVersion) if field.type is bool)
-POSTGRES_15: Final = PostgresVersion(major=15, defaults={})
-POSTGRES_18: Final = PostgresVersion(
-    major=18,
-    defaults={
-        "default_transaction_isolation": "read committed",
-        "effective_io_concurrency": "16",
-        "server_version": "18.0",
-        "server_version_num": "180000",
-        "txndb.ordered_sequences": "on",
-        "txndb.reader_yield_after": "100",
-    },
-    **dict.fromkeys(FLAGS, True),
-)
+POSTGRES_15: Final = PostgresVersion(major=15)
+POSTGRES_18: Final = PostgresVersion(major=18, **dict.fromkeys(FLAGS, True))
 POSTGRES_VERSIONS: Final = {"postgres15": POSTGRES_15, "postgres18": POSTGRES_18}
 """The versions, by their value of the setting."""
 BY_MAJOR: Final = {version.major: version for version in POSTGRES_VERSIONS.values()}

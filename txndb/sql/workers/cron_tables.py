@@ -207,7 +207,7 @@ async def with_tables(
     """Run `work` in a serializable transaction as root, whatever defaults the database's owner has set."""
 
     async def attempt(block: Block) -> T:
-        block.set_isolation("serializable", session.context.info.postgres)
+        block.set_isolation("serializable", session.context.info.has_snapshot_isolation)
         block.limit_waits(_LOCK_WAIT_US, _LOCK_WAIT_US)
         return await work(CronTables(session, block))
 

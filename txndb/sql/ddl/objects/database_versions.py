@@ -111,10 +111,3 @@ def _may_differ(function: Function, args: Sequence[Value]) -> bool:
         case [Node(kind="constant" | "literal", fields=(_, str(text))), *_] if revision.concerns:
             return revision.concerns(text)
     return True
-
-
-def following_mode(c: DdlContext, database: DatabaseDesc, postgres: PostgresVersion) -> DatabaseDesc:
-    """Give a database the versions of the mode that ALTER DATABASE sets for it, unless it has tables."""
-    if c.catalog.tables(database.id):
-        return database
-    return replace(database, versions=default_versions(postgres, c.kv.version_in_use))

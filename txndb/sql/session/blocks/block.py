@@ -47,7 +47,6 @@ from txndb.sql.session.shared.abort_causes import AbortCause
 from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.statistics.cache import BULK_ROWS, TransactionEvents
 from txndb.sql.statistics.summary import Changes, Event
-from txndb.sql.types.postgres_versions import PostgresVersion
 from txndb.txn.api import LockMark, ReadView, Snapshot, Txn
 
 WEAK_LEVELS = ("read committed", "read uncommitted")
@@ -268,8 +267,8 @@ class Block:
                 self.txn.follow(lease.not_before)  # The snapshot must show all that the catalog names.
             self.catalog_use.hidden_indexes = HiddenIndexes(self.txn.take_snapshot())
 
-    def set_isolation(self, level: str, postgres: PostgresVersion) -> None:
-        """Set the isolation level, as that version means it. Raise 25001 where PostgreSQL refuses the change."""
+    def set_isolation(self, level: str, has_snapshot_isolation: bool) -> None:
+        """Set the isolation level. Raise 25001 where PostgreSQL refuses the change."""
         if level == self.isolation:
             return
         if self.started:
@@ -286,7 +285,7 @@ class Block:
         kv = self.services.kv
         if (
             level == REPEATABLE_READ
-            and postgres.has_snapshot_isolation
+            and has_snapshot_isolation
             and kv.version_in_use >= Since.SNAPSHOT_ISOLATION
         ):
             read_mode = ReadMode.ONE_SNAPSHOT

@@ -21,7 +21,7 @@ from txndb.sql.catalog.without_effect import warning
 from txndb.sql.optimizer.rules import OPTIONAL_RULES
 from txndb.sql.types.context import Styles
 from txndb.sql.types.encodings import find_encoding
-from txndb.sql.types.postgres_versions import COMPATIBILITY, POSTGRES_VERSIONS, PostgresVersion
+from txndb.sql.types.postgres_versions import COMPATIBILITY
 from txndb.sql.types.search.configurations import NAMES, built_in_oid
 from txndb.sql.types.text.identifiers import parse_ident
 from txndb.sql.types.text.strings import quote_ident
@@ -130,14 +130,7 @@ _UNSUPPORTED: Final = (
     ("default_with_oids", "on"),
     ("transform_null_equals", "on"),
 )
-_REPORTED: Final = {
-    name: [
-        setting.name
-        for setting in SETTINGS.values()
-        if {"reported", f"reported{version.major}"} & {*setting.context}
-    ]
-    for name, version in POSTGRES_VERSIONS.items()
-}
+_REPORTED: Final = [setting.name for setting in SETTINGS.values() if "reported" in setting.context]
 ROLE: Final = "role"
 AUTHORIZATION: Final = "session_authorization"
 GUARDED: Final = (
@@ -213,8 +206,7 @@ class Settings:
         self.reset_names: dict[str, StoredValue] = {}
         """Counts the custom names that only `replaced` has, because SET LOCAL has reset them."""
         self._custom_names: dict[str, StoredValue] = {}
-        """Counts the custom names that stay known without a value (`PostgresVersion.keeps_custom_settings`)."""
-        self._reported = _REPORTED[SETTINGS[COMPATIBILITY].default]
+        """Counts the custom names that stay known without a value."""
         self.permit: Callable[[str, str | None], None] = lambda key, value: None
         """Raises unless the session may set a `GUARDED` parameter."""
 
@@ -233,12 +225,12 @@ class Settings:
             raise sql_error(SqlState.UNDEFINED_OBJECT, f'unrecognized configuration parameter "{name}"')
         return ""
 
-    def adopt_postgres_version(self) -> PostgresVersion:
-        """Complete the defaults at login with those that `txndb.compatibility` selects, and return its version."""
-        version = POSTGRES_VERSIONS[self.get(COMPATIBILITY)]
-        self.defaults = version.defaults | self.defaults
-        self._reported = _REPORTED[self.get(COMPATIBILITY)]
-        return version
+    def adopt_isolation_preset(self) -> bool:
+        """Complete the defaults at login by `txndb.compatibility`. Return whether it selects PostgreSQL's levels."""
+        has_postgres_isolation = self.get(COMPATIBILITY) == "postgres18"
+        if has_postgres_isolation:
+            self.defaults.setdefault("default_transaction_isolation", "read committed")
+        return has_postgres_isolation
 
     def show(self, name: str) -> str:
         """Return a parameter's value as SHOW prints it."""
@@ -288,10 +280,9 @@ class Settings:
             self.values[key] = self._counted(key, self.check(name, value))
 
     def keep_name(self, name: str) -> None:
-        """Raise unless a parameter can be set. If it is a custom one, remember its name as the mode demands."""
+        """Raise unless a parameter can be set. If it is a custom one, remember its name."""
         key = name.lower()
-        is_new = _settable_parameter(name) is None and key not in self._custom_names
-        if is_new and POSTGRES_VERSIONS[self.get(COMPATIBILITY)].keeps_custom_settings:
+        if _settable_parameter(name) is None and key not in self._custom_names:
             self._custom_names[key] = self._counted(key, "")
 
     def _counted(self, key: str, text: str) -> StoredValue:
@@ -341,7 +332,7 @@ class Settings:
 
     def reported(self) -> dict[str, str]:
         """Return the parameters that are reported to the client, by display name."""
-        return {name: self.get(name) for name in self._reported}
+        return {name: self.get(name) for name in _REPORTED}
 
 
 def display_name(name: str) -> str:
