@@ -1,4 +1,4 @@
-"""PostgreSQL 15, which txndb is compared with. Its servers are started as those of the tests are.
+"""PostgreSQL 15, which txndb is measured against. Its servers are started as those of the tests are.
 
 `temporary_postgres` is a single server that does not flush. `postgresql` is three servers under quorum-synchronous
 replication: a commit returns when the primary and one of its two standbys have flushed it, as with three txndb nodes.
@@ -9,25 +9,18 @@ from __future__ import annotations
 import shutil
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import cache
 from pathlib import Path
 
 import psycopg
 
 from bench.support.delay import delayed
-from tests.support.postgres.server import (
-    NOT_INSTALLED,
-    behaving_as,
-    find_postgres,
-    not_installed,
-    postgres_servers,
-    temporary_postgres,
-)
+from tests.support.postgres import server
+from tests.support.postgres.server import behaving_as, not_installed
 from txndb.testing.cluster import HOST
 
 __all__ = [
-    "NOT_INSTALLED",
     "behaving_as",
     "find_postgres",
     "not_installed",
@@ -36,12 +29,23 @@ __all__ = [
     "temporary_postgres",
 ]
 
+MEASURED_VERSION = 15
 STANDBYS = ("standby1", "standby2")
 SETTINGS = f"""
 shared_buffers = 256MB
 synchronous_standby_names = 'ANY 1 ({", ".join(STANDBYS)})'
 """
 TIMEOUT_S = 60
+
+
+def find_postgres(version: int = MEASURED_VERSION) -> Path | None:
+    return server.find_postgres(version)
+
+
+def temporary_postgres(
+    version: int = MEASURED_VERSION, *, autovacuum: bool = True
+) -> AbstractContextManager[str]:
+    return server.temporary_postgres(version, autovacuum=autovacuum)
 
 
 @cache
@@ -60,7 +64,7 @@ def postgresql(round_trip_s: float = 0.0) -> Iterator[str | None]:
     if find_postgres() is None:
         yield None
         return
-    with ExitStack() as proxies, postgres_servers() as servers:
+    with ExitStack() as proxies, server.postgres_servers(MEASURED_VERSION) as servers:
 
         def start(name: str) -> int:
             # The primary identifies a standby by its `cluster_name`.

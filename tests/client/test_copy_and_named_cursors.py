@@ -31,7 +31,7 @@ def conn(request: pytest.FixtureRequest):
     if request.param == "txndb":
         yield request.getfixturevalue("own")
         return
-    with closing(psycopg.connect(request.getfixturevalue("newest_postgres_url"))) as connection:
+    with closing(psycopg.connect(request.getfixturevalue("postgres_url"))) as connection:
         connection.execute(CREATE)
         connection.commit()
         yield connection

@@ -26,7 +26,6 @@ from tests.fuzz.differential.grammar.trial import GrammarTrial
 from tests.fuzz.differential.grammar.unread_fields import NEED_NOT_BE_READ, find_unread_fields
 from tests.fuzz.differential.servers import EXCLUDED, FAILED, SAME, servers_by_seed
 from tests.support.fuzz.budget import seeds
-from tests.support.postgres.server import NEWEST_VERSION
 from tests.support.sql.harness import run_async
 from txndb.sql.ddl.relations import sequences
 from txndb.sql.parse.tables import GRAMMAR
@@ -92,9 +91,9 @@ def test_field_that_only_other_statements_read_is_reported() -> None:
 
 @pytest.mark.fuzz
 @pytest.mark.process
-def test_statements_drawn_from_the_grammar_match_postgresql(newest_postgres_url: str) -> None:
+def test_statements_drawn_from_the_grammar_match_postgresql(postgres_url: str) -> None:
     counts: Counter[str] = Counter()
-    with closing(servers_by_seed(newest_postgres_url, seeds(1), version=NEWEST_VERSION)) as trials:
+    with closing(servers_by_seed(postgres_url, seeds(1))) as trials:
         for seed, servers in trials:
             if difference := GrammarTrial(servers, seed, counts, Coverage()).run():
                 pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)

@@ -5,7 +5,7 @@ import pytest
 
 from tests.support.migrations import sql
 from tests.support.postgres.reference import empty_database
-from tests.support.postgres.server import NEWEST_VERSION, behaving_as
+from tests.support.postgres.server import REFERENCE_VERSION, behaving_as
 from tests.support.sql.dumps import Client
 from tests.support.waiting import wait_until
 from txndb.tools.localcluster import LocalCluster
@@ -30,17 +30,17 @@ COPYING = "SELECT 1 FROM pg_subscription_rel WHERE srsubstate <> 'r'"
 
 @pytest.fixture(scope="module")
 def node_url(tmp_path_factory):
-    with LocalCluster(tmp_path_factory.mktemp("publisher"), 1, behaving_as(NEWEST_VERSION)) as cluster:
+    with LocalCluster(tmp_path_factory.mktemp("publisher"), 1, behaving_as(REFERENCE_VERSION)) as cluster:
         yield cluster.nodes[0].url
 
 
 def test_subscriber_copies_and_follows_tables_with_generated_columns(peer_url, peer_version, node_url):
-    sends_generated = peer_version == NEWEST_VERSION
+    sends_generated = peer_version == REFERENCE_VERSION
     with empty_database(node_url, "published") as ours, empty_database(peer_url, "subscribed") as theirs:
         sql(ours, f"{COMMON_TABLES}; {PUBLISHED.format('stored' if sends_generated else 'none')}")
         sql(theirs, f"{COMMON_TABLES}; CREATE TABLE t (k int PRIMARY KEY, v int, kept int)")
         publications = "filtered, roots, others"
-        if peer_version == NEWEST_VERSION:  # Version 15 would copy the partition a second time.
+        if peer_version == REFERENCE_VERSION:  # Version 15 would copy the partition a second time.
             sql(ours, "CREATE PUBLICATION leaves FOR TABLE part")
             publications += ", leaves"
         sql(theirs, f"CREATE SUBSCRIPTION s CONNECTION '{ours}' PUBLICATION {publications}")
@@ -60,7 +60,7 @@ def test_subscriber_copies_and_follows_tables_with_generated_columns(peer_url, p
 
 def test_txndb_subscribes_with_the_newer_options(node_url, tmp_path):
     """The subscriber is a second node, because a node may connect only to the publishers that it was given."""
-    options = ["--publishers", node_url.partition("@")[2].partition("/")[0], *behaving_as(NEWEST_VERSION)]
+    options = ["--publishers", node_url.partition("@")[2].partition("/")[0], *behaving_as(REFERENCE_VERSION)]
     with LocalCluster(tmp_path, 1, options) as cluster, empty_database(node_url, "published") as publisher:
         subscriber = cluster.nodes[0].url
         sql(publisher, f"{COMMON_TABLES}; {PUBLISHED.format('stored')}")
@@ -80,7 +80,7 @@ def test_txndb_subscribes_with_the_newer_options(node_url, tmp_path):
         sql(publisher, CHANGES)
         wait_until(lambda: sql(subscriber, "TABLE t ORDER BY k") == [(2, 2, -2, 4), (3, 3, -3, 6)])
         try:
-            dump = Client(NEWEST_VERSION).run("pg_dump", subscriber, "--section=post-data")
+            dump = Client(REFERENCE_VERSION).run("pg_dump", subscriber, "--section=post-data")
         finally:  # Without pg_dump the test is skipped here, and the slot must not keep its database in use.
             sql(subscriber, "DROP SUBSCRIPTION s")
         (statement,) = [line for line in dump.decode().splitlines() if line.startswith("CREATE SUBSCRIPTION")]

@@ -1,7 +1,7 @@
-"""Every statement in `postgres/*.txt` behaves as on PostgreSQL 15, in the simple and extended protocols.
+"""Every statement in `postgres/*.txt` behaves as on PostgreSQL 18, in the simple and extended protocols.
 
-Those in `postgres18/*.txt` behave as on PostgreSQL 18, with `txndb.compatibility = postgres18`. They do so without that
-setting too, unless the name of their section ends in "with the setting".
+A section whose name ends in "with the setting" needs PostgreSQL's isolation levels, and runs with
+`txndb.compatibility = postgres18`.
 
 The comparison covers rows, column names and types, command tags, SQLSTATEs, error positions, notices and the
 transaction status. Known differences are marked in the files, and an obsolete mark fails the test. A statement marked
@@ -11,7 +11,8 @@ written to `tests/golden/differences`.
 The simple protocol lifts a statement's literals and the extended protocol does not, so every statement that both can
 send is tested both ways. Where PostgreSQL answers both alike, txndb must too, including the text of an error.
 
-`make test` runs each section in one protocol mode, and the slow tests run it in all three.
+`make test` runs each section in one protocol mode, and the gate runs a sample of them in all three.
+`make release-check` runs the others in all three.
 """
 
 from __future__ import annotations
@@ -28,16 +29,16 @@ from psycopg.conninfo import make_conninfo
 
 from tests.support.golden import GOLDEN_DIR, check_golden_file
 from tests.support.postgres.records import Mode, Records
-from tests.support.postgres.server import NEWEST_VERSION, REFERENCE_VERSION
 from tests.support.postgres.statements import recorded_section, run_in_empty_database
 from tests.support.sql import wire
 from txndb.tools.localcluster import LocalCluster
 
 FILES = sorted((Path(__file__).parent / "postgres").glob("*.txt"))
-FILES_18 = sorted((Path(__file__).parent / "postgres18").glob("*.txt"))
-SECTIONS = {path: dict(wire.read(path)) for path in FILES + FILES_18}
+SECTIONS = {path: dict(wire.read(path)) for path in FILES}
 FILES_WITH_STATEMENTS_BY_KEY = ("changes", "foreignkeys", "index_expressions", "locking", "sideeffects")
-OTHER_MODES = pytest.mark.breadth(reason="The gate runs this variant of the section in one protocol mode.")
+WITHOUT_SHORTCUTS = "-c txndb.batch_statements=off"
+SECTIONS_PER_SAMPLE = 10
+OTHER_MODES = pytest.mark.breadth(reason="The gate runs the same statements in one protocol mode.")
 
 
 @pytest.fixture(scope="module")
@@ -110,33 +111,30 @@ def _quick_mode(name: str, statements: list[wire.Statement]) -> str:
     return modes[zlib.crc32(name.encode()) % len(modes)]
 
 
-def _variants(path: Path, name: str) -> Iterator[tuple[str, str]]:
-    """Yield the name and the connection options of each other way in which a section must give the same answers."""
-    if path in FILES_18:
-        if not name.endswith("with the setting"):
-            yield "without the setting", ""
-    elif path.stem in FILES_WITH_STATEMENTS_BY_KEY:
-        yield "without shortcuts", "-c txndb.batch_statements=off"
+def _gate_runs_all_modes(name: str, statements: list[wire.Statement], quick_mode: str) -> bool:
+    """Whether one mode would leave a statement or a known difference unchecked, or the section is in the sample."""
+    if any(statement.known == "differs" or not statement.fits(quick_mode) for statement in statements):
+        return True
+    return zlib.crc32(name.encode()) // len(wire.MODES) % SECTIONS_PER_SAMPLE == 0
 
 
 def _cases(path: Path) -> Iterator[object]:
     """Yield the parameters of the tests for each section of a file."""
-    is_18 = path in FILES_18
-    options = "-c txndb.compatibility=postgres18" if is_18 else ""
     for name, statements in SECTIONS[path].items():
-        title = f"18-{path.stem}-{name}" if is_18 else f"{path.stem}-{name}"
+        case = partial(pytest.param, path, name)
+        title = f"{path.stem}-{name}"
         mode = _quick_mode(name, statements)
-        yield pytest.param(
-            path, name, (mode,), options, id=f"{title}-{mode}", marks=pytest.mark.representative
-        )
+        yield case((mode,), "", id=f"{title}-{mode}", marks=pytest.mark.representative)
         marks = [pytest.mark.slow]
         if any(statement.known == "differs" for statement in statements):
             marks.append(pytest.mark.golden)
-        yield pytest.param(path, name, wire.MODES, options, id=title, marks=marks)
-        for variant, other_options in _variants(path, name):
-            case = partial(pytest.param, path, name)
-            yield case((mode,), other_options, id=f"{title} {variant}-{mode}", marks=pytest.mark.slow)
-            yield case(wire.MODES, other_options, id=f"{title} {variant}", marks=[*marks, OTHER_MODES])
+        if not _gate_runs_all_modes(name, statements, mode):
+            marks.append(OTHER_MODES)
+        yield case(wire.MODES, "", id=title, marks=marks)
+        if path.stem in FILES_WITH_STATEMENTS_BY_KEY:
+            title += " without shortcuts"
+            yield case((mode,), WITHOUT_SHORTCUTS, id=f"{title}-{mode}", marks=pytest.mark.slow)
+            yield case(wire.MODES, WITHOUT_SHORTCUTS, id=title, marks=[pytest.mark.slow, OTHER_MODES])
 
 
 @pytest.mark.process
@@ -152,16 +150,17 @@ def test_statements_match_postgres(
     postgres_mode: Mode,
     request: pytest.FixtureRequest,
 ) -> None:
-    if postgres_mode in (Mode.CHECK, Mode.CHANGED) and modes != wire.MODES:
-        return  # The test of all protocol modes checks the same record.
+    if postgres_mode in (Mode.CHECK, Mode.CHANGED) and (modes != wire.MODES or options):
+        return  # The plain test of all protocol modes checks the same record.
     statements = SECTIONS[path][name]
     record_name = re.sub(r"\W+", "_", name.lower())
-    version = NEWEST_VERSION if path in FILES_18 else REFERENCE_VERSION
-    expected = recorded_section(postgres_records, f"{path.stem}/{record_name}", statements, version)
+    expected = recorded_section(postgres_records, f"{path.stem}/{record_name}", statements)
     if postgres_mode is not Mode.READ:
         return  # This mode only checks or rewrites the record.
     node_fixture = "spilling_node_url" if path.stem == "spilling_writes" else "node_url"
     url = request.getfixturevalue(node_fixture)
+    if name.endswith("with the setting"):
+        options += " -c txndb.compatibility=postgres18"
     if options:
         url = make_conninfo(url, options=options)
     actual = run_in_empty_database(url, statements, modes)
@@ -189,5 +188,5 @@ def test_statements_match_postgres(
                 for m in different
             ]
     assert not problems, "\n".join(problems)
-    golden_path = GOLDEN_DIR / "differences" / f"{version}-{path.stem}-{record_name}.txt"
+    golden_path = GOLDEN_DIR / "differences" / f"{path.stem}-{record_name}.txt"
     _check_known_differences(golden_path, statements, modes, actual)

@@ -1,4 +1,4 @@
-"""Runs the conformance scripts in `sql/` on txndb's SQL layer, and also on PostgreSQL 15 if PostgreSQL is installed.
+"""Runs the conformance scripts in `sql/` on txndb's SQL layer, and also on PostgreSQL 18 if PostgreSQL is installed.
 
 `make records` rewrites the expected results in the scripts from PostgreSQL's results.
 """

@@ -8,7 +8,7 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from tests.support.migrations import on_newest_postgres, require_locale, sql
-from tests.support.postgres.server import NEWEST_VERSION, REFERENCE_VERSION, find_postgres
+from tests.support.postgres.server import OLDEST_PEER_VERSION, REFERENCE_VERSION, find_postgres
 from tests.support.sql.dumps import run
 from tests.support.waiting import wait_until
 from txndb.testing.cluster import free_port
@@ -22,7 +22,9 @@ NUMBERS = count()
 def node(tmp_path_factory, start_peer):
     directory = tmp_path_factory.mktemp("subscriber")
     address = f"127.0.0.1:{free_port()}"
-    urls = [start_peer(version) for version in (REFERENCE_VERSION, NEWEST_VERSION) if find_postgres(version)]
+    urls = [
+        start_peer(version) for version in (OLDEST_PEER_VERSION, REFERENCE_VERSION) if find_postgres(version)
+    ]
     publishers = [address, *(f"127.0.0.1:{conninfo_to_dict(url)['port']}" for url in urls)]
     options = ["--publishers", ",".join(publishers)]
     options += ["--limit", "message_bytes=1MB", "--limit", "write_buffer_bytes=256kB"]
@@ -139,7 +141,7 @@ def test_filtered_rows_and_columns_are_routed_to_local_partitions(sides, key):
     assert contents(sub) == contents(pub, "(SELECT 'own', v, k FROM t WHERE k > 0)")
 
 
-@pytest.mark.parametrize("peer_version", [REFERENCE_VERSION])  # Version 18 refuses the DELETE.
+@pytest.mark.parametrize("peer_version", [OLDEST_PEER_VERSION])  # Version 18 refuses the DELETE.
 def test_subscription_stops_with_an_error_if_the_replica_identity_matches_several_rows(sides):
     pub, sub = sides
     for side in sides:

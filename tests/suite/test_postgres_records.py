@@ -12,7 +12,7 @@ ANSWERS = [[("é", None)], b"\0\n"]
 
 
 def answers(directory, mode, *, name="sample", questions=QUESTIONS, live=ANSWERS, setup="schema"):
-    def server_url(version):
+    def server_url():
         assert mode is not Mode.READ
         return "url"
 
@@ -67,9 +67,9 @@ def test_only_records_that_changed_since_the_last_release_are_checked(tmp_path, 
             answers(directory, Mode.CHANGED, name=name, live=ANSWERS[::-1])
 
 
-@pytest.mark.parametrize("version", [15, 16])
+@pytest.mark.parametrize("version", [17, 18])
 @pytest.mark.parametrize("on_path", ["client", "server"])
-def test_only_postgresql_15_is_found_through_pg_config_or_the_path(tmp_path, monkeypatch, version, on_path):
+def test_only_postgresql_18_is_found_through_pg_config_or_the_path(tmp_path, monkeypatch, version, on_path):
     outputs = {
         "client/pg_config": tmp_path / "server",
         "server/postgres": f"postgres (PostgreSQL) {version}.4",
@@ -79,6 +79,7 @@ def test_only_postgresql_15_is_found_through_pg_config_or_the_path(tmp_path, mon
         program.parent.mkdir()
         program.write_text(f"#!/bin/sh\necho '{output}'\n")
         program.chmod(0o755)
+    monkeypatch.delenv("TXNDB_POSTGRES_18", raising=False)
     monkeypatch.setenv("PATH", str(tmp_path / on_path))
     monkeypatch.setattr(server, "DEBIAN_DIRECTORY", tmp_path / "missing")
-    assert server.find_postgres() == (tmp_path / "server" if version == 15 else None)
+    assert server.find_postgres() == (tmp_path / "server" if version == 18 else None)

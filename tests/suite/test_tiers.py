@@ -50,7 +50,7 @@ def test_quick_set_covers_every_package_the_compared_statements_a_seed_and_a_los
     tests = [item.nodeid for item in items if not item.get_closest_marker("slow")]
     assert [name for name in REQUIRED if not any(test.startswith(name) for test in tests)] == []
 
-    scripts = "".join(f"\n{path.read_text('utf-8')}" for path in ROOT.glob("tests/sql/postgres*/*.txt"))
+    scripts = "".join(f"\n{path.read_text('utf-8')}" for path in ROOT.glob("tests/sql/postgres/*.txt"))
     assert sum(test.startswith(COMPARED) for test in tests) == scripts.count("\n== ")
 
     sources = "".join(

@@ -6,7 +6,7 @@ import psycopg
 import pytest
 from click.testing import CliRunner
 
-from tests.support.postgres.server import NEWEST_VERSION
+from tests.support.postgres.server import REFERENCE_VERSION
 from txndb.shell.migrate.cli import command
 
 LEFTOVERS = """SELECT pubname FROM pg_publication
@@ -14,7 +14,7 @@ LEFTOVERS = """SELECT pubname FROM pg_publication
     UNION ALL SELECT subname FROM pg_subscription, pg_database d WHERE d.oid = subdbid AND datname = current_database()
     UNION ALL SELECT relname FROM pg_class WHERE relreplident = 'f'"""
 
-on_newest_postgres = pytest.mark.parametrize("peer_version", [NEWEST_VERSION])
+on_newest_postgres = pytest.mark.parametrize("peer_version", [REFERENCE_VERSION])
 """Runs a test that uses the fixture `peer_url` with one version instead of two."""
 
 

@@ -34,7 +34,7 @@ from tests.fuzz.differential.servers import Servers, servers_by_seed
 from tests.fuzz.differential.shrink import TRIES_MAX
 from tests.fuzz.differential.trial import Trial
 from tests.support.fuzz.budget import parse_seeds
-from tests.support.postgres.server import NEWEST_VERSION, REFERENCE_VERSION, temporary_postgres
+from tests.support.postgres.server import temporary_postgres
 
 
 def _kinds_of_trial(
@@ -85,13 +85,10 @@ def main() -> int:
         parser.error("--grammar cannot be used with --sharded or --colocated")
     counts: Counter[str] = Counter()
     coverage = Coverage()
-    version = NEWEST_VERSION if options.grammar else REFERENCE_VERSION
     different = []
     with ExitStack() as stack:
-        postgres_url = options.postgres or stack.enter_context(temporary_postgres(version))
-        trials = stack.enter_context(
-            closing(servers_by_seed(postgres_url, options.seeds, options.txndb, version))
-        )
+        postgres_url = options.postgres or stack.enter_context(temporary_postgres())
+        trials = stack.enter_context(closing(servers_by_seed(postgres_url, options.seeds, options.txndb)))
         for seed, servers in trials:
             servers.sharded = options.sharded
             servers.colocated = options.colocated

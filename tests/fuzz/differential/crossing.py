@@ -11,7 +11,7 @@ from collections import Counter
 from random import Random
 from typing import Final, NamedTuple
 
-from tests.fuzz.differential.servers import RELOADS, Servers
+from tests.fuzz.differential.servers import RELOAD, Servers
 from tests.fuzz.differential.tree import TXNDB, Constant, Node, Statement, listed, sql
 from tests.fuzz.differential.trial import Trial
 
@@ -221,9 +221,7 @@ class CrossingTrial(Trial):
         self._inspect()  # A rebuild would repair what the changes have broken.
         draw = self.rng.random()
         if draw < 0.3:
-            # The older pg_dump does not know temporal keys.
-            is_temporal = any("WITHOUT OVERLAPS" in str(statement) for statement in self.script)
-            self._check(RELOADS[max(RELOADS) if is_temporal else self.rng.choice(sorted(RELOADS))])
+            self._check(RELOAD)
         elif draw < 0.6:
             self._move(self.rng.choice(self._leaves))
         else:

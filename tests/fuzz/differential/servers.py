@@ -20,7 +20,7 @@ import psycopg
 from tests.fuzz.differential.tree import POSTGRES, TXNDB, Node, Statement, sql
 from tests.fuzz.differential.values import FAMILIES
 from tests.support.fuzz.inspection import INSPECT, can_inspect
-from tests.support.postgres.server import NEWEST_VERSION, REFERENCE_VERSION, behaving_as, postgres_program
+from tests.support.postgres.server import postgres_program
 from tests.support.sql import wire
 from tests.support.waiting import wait_until
 from txndb.tools.localcluster import LocalCluster
@@ -81,12 +81,7 @@ _PRIMARY_KEYS: Final = """
     WHERE relnamespace = 'drawn'::regnamespace AND relkind = 'i' AND indisprimary"""
 _VIOLATION_IN_ACTION: Final = re.compile(r'23.* CONTEXT: .*"UPDATE (ONLY )?"drawn"')
 EXTENSIONS: Final = ("citext", "pg_trgm", "btree_gin", "btree_gist")
-RELOADS: Final = {
-    version: Statement(
-        sql(f"-- The clients of PostgreSQL {version} dump and restore the schema"), only_on=TXNDB
-    )
-    for version in (REFERENCE_VERSION, NEWEST_VERSION)
-}
+RELOAD: Final = Statement(sql("-- pg_dump and psql dump and restore the schema"), only_on=TXNDB)
 INSPECTION: Final = Statement(sql(INSPECT), reads_only=True, only_on=TXNDB)
 TINY_SHARES: Final = ("--limit=statement_memory_bytes=600", "--limit=write_buffer_bytes=600")
 _TRANSACTION_CONTROL: Final = ("BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT")
@@ -279,9 +274,8 @@ class Servers:
         A statement that is excluded from the comparison leaves both databases unchanged.
         """
         text, params = statement.written()
-        for version, reload in RELOADS.items():
-            if statement == reload:
-                return self._reload(version)
+        if statement == RELOAD:
+            return self._reload()
         if statement == INSPECTION:
             return self._inspect()
         if statement.only_on:
@@ -343,16 +337,12 @@ class Servers:
             self.postgres.attempt(f"CLUSTER {table} USING {index}", ())
         return self._send_to_postgres(statement, keep)
 
-    def _reload(self, version: int) -> Verdict:
+    def _reload(self) -> Verdict:
         """Replace txndb's schema by what pg_dump and psql make of it."""
         script = "SET client_min_messages = error; DROP SCHEMA drawn CASCADE;\n"
-        environment = os.environ | {"PGOPTIONS": f"-c txndb.compatibility=postgres{version}"}
         for program, *options in (("pg_dump", "--schema=drawn"), ("psql", "-Xq", "--set=ON_ERROR_STOP=1")):
-            try:
-                command = [postgres_program(program, version), "-d", self._urls[1], *options]
-            except FileNotFoundError:
-                return Verdict(EXCLUDED, Reply(), Reply(), f"PostgreSQL {version} is not installed")
-            done = subprocess.run(command, input=script, capture_output=True, text=True, env=environment)
+            command = [postgres_program(program), "-d", self._urls[1], *options]
+            done = subprocess.run(command, input=script, capture_output=True, text=True)
             if done.returncode:
                 return Verdict(f"{program} failed", Reply(), Reply("failed", done.stderr))
             script += done.stdout
@@ -458,14 +448,14 @@ def connect(postgres_url: str, txndb_url: str) -> Iterator[Servers]:
 
 
 def servers_by_seed(
-    postgres_url: str, seeds: Sequence[int], txndb_url: str | None = None, version: int = REFERENCE_VERSION
+    postgres_url: str, seeds: Sequence[int], txndb_url: str | None = None
 ) -> Generator[tuple[int, Servers], None, None]:
     """Yield each seed with its servers. Without `txndb_url`, odd seeds get a node that spills to disk very early."""
     for parity, options in enumerate(((), TINY_SHARES)):
         if chosen := [seed for seed in seeds if seed % 2 == parity]:
             with ExitStack() as stack:
                 directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-                cluster = LocalCluster(directory, 1, options=(*options, *behaving_as(version)))
+                cluster = LocalCluster(directory, 1, options=options)
                 url = txndb_url or stack.enter_context(cluster).nodes[0].url
                 servers = stack.enter_context(connect(postgres_url, url))
                 for seed in chosen:

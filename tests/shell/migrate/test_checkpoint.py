@@ -9,7 +9,7 @@ import psycopg
 import pytest
 
 from tests.support.migrations import LEFTOVERS, migrate, on_newest_postgres, sql
-from tests.support.postgres.server import NEWEST_VERSION, REFERENCE_VERSION
+from tests.support.postgres.server import OLDEST_PEER_VERSION, REFERENCE_VERSION
 from tests.support.waiting import wait_until
 from txndb.shell.migrate import changed_rows
 from txndb.shell.migrate.live_comparison import _LiveComparison
@@ -100,16 +100,16 @@ READ_IN_FULL = {
 EVERY_PAIR = pytest.mark.parametrize(
     ("peer_version", "direction"),
     [
-        (NEWEST_VERSION, "to txndb"),
-        (NEWEST_VERSION, "to postgres"),
+        (REFERENCE_VERSION, "to txndb"),
+        (REFERENCE_VERSION, "to postgres"),
         *(
             pytest.param(
                 version, direction, marks=pytest.mark.breadth(reason="The gate has both kinds of journal.")
             )
             for version, direction in (
-                (REFERENCE_VERSION, "to txndb"),
-                (REFERENCE_VERSION, "to postgres"),
-                (NEWEST_VERSION, "within txndb"),
+                (OLDEST_PEER_VERSION, "to txndb"),
+                (OLDEST_PEER_VERSION, "to postgres"),
+                (REFERENCE_VERSION, "within txndb"),
             )
         ),
     ],

@@ -3,13 +3,13 @@
 import pytest
 
 from tests.support.migrations import sql
-from tests.support.postgres.server import NEWEST_VERSION, REFERENCE_VERSION, behaving_as
+from tests.support.postgres.server import OLDEST_PEER_VERSION, REFERENCE_VERSION, behaving_as
 from tests.support.sql.dumps import SCRIPTS, Client, rows
 from txndb.tools.localcluster import LocalCluster
 
 pytestmark = [pytest.mark.process, pytest.mark.live_postgres]
 
-CLIENT = Client(NEWEST_VERSION)
+CLIENT = Client(REFERENCE_VERSION)
 WITHOUT_SETTING = "?options=-ctxndb.compatibility%3Dpostgres15"
 SAME_OUTPUT = """d+ lines, d+ letters, d+ parcels, d+ prices, d+ offers, d+ visits, d+ visits_1, d+ words,
     d lines_pkey, d+ scratch, d+ readings, d+ published, d tickets, d z_place, dD+ code, dO+, dp lines, dp prices,
@@ -23,19 +23,19 @@ STATISTICS = """SELECT attname, null_frac, n_distinct, most_common_vals::text, m
 
 @pytest.fixture(scope="module")
 def node_url(tmp_path_factory):
-    with LocalCluster(tmp_path_factory.mktemp("newer"), 1, behaving_as(NEWEST_VERSION)) as cluster:
+    with LocalCluster(tmp_path_factory.mktemp("newer"), 1, behaving_as(REFERENCE_VERSION)) as cluster:
         yield cluster.nodes[0].url
 
 
 @pytest.fixture(scope="module")
 def ours(node_url):
-    return CLIENT.restored(node_url, "newer", SCRIPTS[NEWEST_VERSION])
+    return CLIENT.restored(node_url, "newer", SCRIPTS[REFERENCE_VERSION])
 
 
 @pytest.fixture(scope="module")
 def theirs(start_model):
-    server = start_model(NEWEST_VERSION)
-    yield CLIENT.restored(server, "newer", SCRIPTS[NEWEST_VERSION])
+    server = start_model(REFERENCE_VERSION)
+    yield CLIENT.restored(server, "newer", SCRIPTS[REFERENCE_VERSION])
     sql(server, "DROP DATABASE newer WITH (FORCE)")
 
 
@@ -88,13 +88,13 @@ def test_pg_dumpall_keeps_memberships_and_the_locales_of_databases(ours, theirs,
     statements = newer_statements(theirs)
     assert "GRANT crew TO deputy WITH INHERIT FALSE GRANTED BY root;" in statements
     assert newer_statements(ours) == statements
-    with LocalCluster(tmp_path, 1, behaving_as(NEWEST_VERSION)) as cluster:
+    with LocalCluster(tmp_path, 1, behaving_as(REFERENCE_VERSION)) as cluster:
         CLIENT.run("psql", cluster.nodes[0].url, "-X", given="\n".join(statements).encode())
         assert newer_statements(cluster.nodes[0].url) == statements
 
 
 def test_dump_without_the_setting_warns_of_what_it_loses(ours):
-    older = Client(REFERENCE_VERSION)
+    older = Client(OLDEST_PEER_VERSION)
     _, messages = older.outputs("pg_dump", ours + WITHOUT_SETTING)
     for lost in (
         "keys WITHOUT OVERLAPS",
@@ -112,7 +112,7 @@ def test_dump_without_the_setting_warns_of_what_it_loses(ours):
 
 def test_objects_survive_backup_and_restore(ours, tmp_path):
     sql(ours, f"BACKUP INTO '{tmp_path}/backup'")
-    with LocalCluster(tmp_path / "nodes", 1, behaving_as(NEWEST_VERSION)) as cluster:
+    with LocalCluster(tmp_path / "nodes", 1, behaving_as(REFERENCE_VERSION)) as cluster:
         url = cluster.nodes[0].url
         sql(url, "CREATE TABLE shifts_the_ids (); DROP TABLE shifts_the_ids")
         sql(url, f"RESTORE FROM '{tmp_path}/backup'")

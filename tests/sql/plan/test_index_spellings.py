@@ -10,7 +10,6 @@ import psycopg
 import pytest
 
 from tests.support.breadth import first_seeds_in_gate
-from tests.support.postgres.server import NEWEST_VERSION
 from tests.support.postgres.statements import empty_database
 from tests.support.sql.harness import Database, outcome, run_async
 from txndb.releases.versions import Since
@@ -184,7 +183,6 @@ def test_an_index_and_its_dump_are_interchangeable(postgres_records, seed):
         originals,
         lambda url: dumped(url, originals),
         setup=SCHEMA,
-        version=NEWEST_VERSION,
     )
 
     async def run():

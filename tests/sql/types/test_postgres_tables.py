@@ -1,4 +1,4 @@
-"""Expressions in `tables/*.txt` give the same results as on PostgreSQL 15. `type_cases` describes the file format."""
+"""Expressions in `tables/*.txt` give the same results as on PostgreSQL 18. `type_cases` describes the file format."""
 
 from __future__ import annotations
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from functools import cache
+from functools import cache, partial
 
 import psycopg
 import pytest
@@ -13,8 +13,7 @@ import pytest
 from tests.support.breadth import only_in_gate
 from tests.support.postgres.records import Mode, Records
 from tests.support.postgres.server import (
-    NEWEST_VERSION,
-    NOT_INSTALLED,
+    OLDEST_PEER_VERSION,
     REFERENCE_VERSION,
     find_postgres,
     not_installed,
@@ -22,13 +21,12 @@ from tests.support.postgres.server import (
 )
 
 PEER_VERSIONS = only_in_gate(
-    [NEWEST_VERSION],
-    [REFERENCE_VERSION, NEWEST_VERSION],
+    [REFERENCE_VERSION],
+    [OLDEST_PEER_VERSION, REFERENCE_VERSION],
     reason="The gate makes the same check with the newest PostgreSQL.",
 )
 MARKERS_BY_FIXTURE = {
     "postgres_url": "live_postgres",
-    "newest_postgres_url": "live_postgres",
     "peer_url": "live_postgres",
     "model_url": "live_postgres",
     "postgres_mode": "recorded",
@@ -47,7 +45,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("postgres") is not Mode.READ and find_postgres() is None:
-        raise pytest.UsageError(NOT_INSTALLED)
+        raise pytest.UsageError(not_installed(REFERENCE_VERSION))
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
@@ -82,14 +80,8 @@ def start_model() -> Iterator[Callable[[int], str]]:
 
 @pytest.fixture(scope="session")
 def postgres_url(start_model: Callable[[int], str]) -> str:
-    """The URL of a temporary PostgreSQL 15 server."""
-    return start_model(REFERENCE_VERSION)
-
-
-@pytest.fixture(scope="session")
-def newest_postgres_url(start_model: Callable[[int], str]) -> str:
     """The URL of a temporary PostgreSQL 18 server."""
-    return start_model(NEWEST_VERSION)
+    return start_model(REFERENCE_VERSION)
 
 
 @pytest.fixture
@@ -146,6 +138,6 @@ def postgres_records(
 ) -> Records:
     return Records(
         postgres_mode,
-        server_url=start_recording_server,
+        server_url=partial(start_recording_server, REFERENCE_VERSION),
         command=f"pytest --postgres=record {shlex.quote(request.node.nodeid)}",
     )

@@ -59,11 +59,11 @@ def unchanged_files(directory: Path, commit: str) -> frozenset[Path]:
 class Records:
     """Gives a test PostgreSQL's results from recorded files.
 
-    `server_url` is called with a major version, and only if a live server is needed.
+    `server_url` is called only if a live server is needed.
     """
 
     def __init__(
-        self, mode: Mode, server_url: Callable[[int], str], command: str, directory: Path = RECORDS
+        self, mode: Mode, server_url: Callable[[], str], command: str, directory: Path = RECORDS
     ) -> None:
         self._mode = mode
         self._server_url = server_url
@@ -78,16 +78,17 @@ class Records:
         ask: Callable[[str], list[Answer]],
         *,
         setup: object = (),
-        version: int = REFERENCE_VERSION,
     ) -> list[Answer]:
         """Return PostgreSQL's result for each input in `questions`, from the recorded file `name`.
 
         `ask(url)` fetches the results from a live server. The results may depend only on `questions` and `setup`.
         """
         path = self._directory / f"{name}.txt"
-        header = f"# Recorded from PostgreSQL {version}. Setup: {zlib.crc32(ascii(setup).encode()):08x}"
+        header = (
+            f"# Recorded from PostgreSQL {REFERENCE_VERSION}. Setup: {zlib.crc32(ascii(setup).encode()):08x}"
+        )
         if self._mode is Mode.RECORD:
-            pairs = zip(questions, ask(self._server_url(version)), strict=True)
+            pairs = zip(questions, ask(self._server_url()), strict=True)
             body = "".join(f"{question!a}\n  {answer!a}\n" for question, answer in pairs)
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(f"{header}\n{body}", encoding="ascii")
@@ -102,9 +103,7 @@ class Records:
         if self._needs_check(path):
             differences = [
                 f"\n{question!r}\n  record {old!r}\n  server {new!r}"
-                for question, old, new in zip(
-                    questions, recorded, ask(self._server_url(version)), strict=True
-                )
+                for question, old, new in zip(questions, recorded, ask(self._server_url()), strict=True)
                 if old != new
             ]
             if differences:

@@ -1,4 +1,4 @@
-"""Empty databases on a real PostgreSQL 15 server, from which tests get their expected results."""
+"""Empty databases on a real PostgreSQL server, from which tests get their expected results."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Starts temporary servers of PostgreSQL 15 and 18, to compare txndb with and to replicate with."""
+"""Starts temporary servers of PostgreSQL: version 18 to compare txndb with, and also 15 to move data to and from."""
 
 from __future__ import annotations
 
@@ -17,8 +17,9 @@ from pathlib import Path
 from tests.support.waiting import wait_until
 from txndb.testing.cluster import free_port
 
-REFERENCE_VERSION = 15
-NEWEST_VERSION = 18
+REFERENCE_VERSION = 18
+OLDEST_PEER_VERSION = 15
+"""The oldest version with which `txndb migrate` and subscriptions are tested."""
 DEBIAN_DIRECTORY = Path("/usr/lib/postgresql")
 START_ATTEMPTS_MAX = 5
 BOUND_S = 60
@@ -26,9 +27,6 @@ BOUND_S = 60
 
 def not_installed(version: int) -> str:
     return f"PostgreSQL {version} was not found through TXNDB_POSTGRES_{version}, pg_config or PATH"
-
-
-NOT_INSTALLED = not_installed(REFERENCE_VERSION)
 
 
 def behaving_as(version: int) -> tuple[str, str]:

@@ -16,7 +16,6 @@ from msgspec.structs import replace
 
 from tests.support.postgres.records import Records
 from tests.support.postgres.reference import empty_database
-from tests.support.postgres.server import REFERENCE_VERSION
 from tests.support.sql import wire
 
 Fields = dict[str, Any]
@@ -43,7 +42,7 @@ def run_in_empty_database(
 
 
 def recorded_section(
-    records: Records, name: str, statements: list[wire.Statement], version: int = REFERENCE_VERSION
+    records: Records, name: str, statements: list[wire.Statement]
 ) -> dict[tuple[int, str], wire.Outcome]:
     """Return PostgreSQL's recorded outcome of each statement, keyed by line number and protocol mode."""
 
@@ -54,9 +53,8 @@ def recorded_section(
             for statement in statements
         ]
 
-    directory = "statements" if version == REFERENCE_VERSION else f"statements{version}"
     questions = [_question(statement) for statement in statements]
-    answers = records.answers(f"{directory}/{name}", questions, ask, version=version)
+    answers = records.answers(f"statements/{name}", questions, ask)
     return {
         (statement.line, mode): outcome
         for statement, answer in zip(statements, answers, strict=True)

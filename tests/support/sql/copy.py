@@ -89,7 +89,7 @@ def recorded_copy_out(
 
 
 class Postgres:
-    """Runs COPY on a PostgreSQL 15 server."""
+    """Runs COPY on a PostgreSQL 18 server."""
 
     def __init__(self, url: str) -> None:
         self.connection = pq.PGconn.connect(url.encode())

@@ -9,15 +9,15 @@ import psycopg
 import pytest
 
 from tests.support.postgres.server import (
-    NEWEST_VERSION,
+    OLDEST_PEER_VERSION,
     REFERENCE_VERSION,
     postgres_program,
 )
 
 SCRIPT = Path(__file__).with_name("everything.sql").read_bytes()
 SCRIPTS = {
-    REFERENCE_VERSION: SCRIPT,
-    NEWEST_VERSION: SCRIPT + Path(__file__).with_name("everything18.sql").read_bytes(),
+    OLDEST_PEER_VERSION: SCRIPT,
+    REFERENCE_VERSION: SCRIPT + Path(__file__).with_name("everything18.sql").read_bytes(),
 }
 RELATIONS = """SELECT format('%I.%I', nspname, relname) FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
     WHERE relkind IN ('r', 'v', 'm', 'S') AND relispopulated AND nspname NOT IN ('pg_catalog', 'information_schema')"""

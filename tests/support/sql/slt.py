@@ -7,7 +7,7 @@ A script consists of records separated by blank lines; `#` starts a comment line
     query [rowsort]                 the expected rows follow `----`, one per line, with tabs between columns
 
 NULL is written NULL, an empty string `(empty)`, a newline in a value `\\n`. `rowsort` sorts the rows before comparing.
-Expected rows come from a real PostgreSQL 15: `oracle` runs statements on such a server.
+Expected rows come from a real PostgreSQL 18: `oracle` runs statements on such a server.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ literal, and ␤ stands for a newline. A prefix operator has one argument, and a
 row. The result is a type and a value as text (`NULL` for NULL), or `error SQLSTATE: message`.
 
 `evaluate` computes a line's result with txndb, and `Case.sql` is the same expression as a query for PostgreSQL. If
-PostgreSQL 15 is installed, the tests also check every result against it. `make records` rewrites the files with its
+PostgreSQL 18 is installed, the tests also check every result against it. `make records` rewrites the files with its
 results.
 """
 
