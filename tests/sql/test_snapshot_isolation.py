@@ -120,7 +120,6 @@ def test_statement_after_a_concurrent_change_behaves_as_in_postgres(number, post
         STATEMENTS,
         lambda url: ask_postgres(url, change),
         setup=(SCHEMA, ROWS, change),
-        version=18,
     )
     if postgres_mode is not Mode.READ:
         return
