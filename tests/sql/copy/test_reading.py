@@ -1,6 +1,7 @@
 """Parsing of COPY FROM input.
 
-The expected results come from PostgreSQL, except that line numbers in errors count every line break inside quotes.
+The expected results come from PostgreSQL, except that line numbers in errors count every line break inside quotes,
+and that the end marker ends CSV data if nothing follows it, and may not be followed by data in the text format.
 """
 
 from __future__ import annotations
@@ -8,13 +9,29 @@ from __future__ import annotations
 import pytest
 
 from tests.support.sql.copy import Ours, Outcome
-from tests.support.sql.harness import run_async
+from tests.support.sql.harness import Database, run_async
 
+NOT_ALONE = "end-of-copy marker is not alone on its line"
+TRAILER_HINT = r'Remove the line "\." or all that follows it. Write "\\." for such a value.'
 CASES: list[tuple[str, str, bytes, Outcome]] = [
-    ("one", "", b"abc\\.\n", [("abc",)]),
-    ("one", "", b"abc\\.", ("22P04", "end-of-copy marker corrupt", "", "", "COPY one, line 1")),
-    ("one", "", b"\\.", ("22P04", "end-of-copy marker corrupt", "", "", "COPY one, line 1")),
-    ("one", "", b"abc\n\\.", ("22P04", "end-of-copy marker corrupt", "", "", "COPY one, line 2")),
+    ("one", "", b"abc\\.\n", ("22P04", NOT_ALONE, "", "", "COPY one, line 1")),
+    ("one", "", b"a\nC:\\.\nb\n", ("22P04", NOT_ALONE, "", "", "COPY one, line 2")),
+    ("one", "", b"a\n\\.\n\n\n", [("a",)]),
+    (
+        "one",
+        "",
+        b"a\n\\.\nb\n",
+        ("22P04", "data follows the end-of-copy marker", "", TRAILER_HINT, "COPY one, line 2"),
+    ),
+    (
+        "one",
+        "",
+        b"\\.\n\nb",
+        ("22P04", "data follows the end-of-copy marker", "", TRAILER_HINT, "COPY one, line 1"),
+    ),
+    ("one", "", b"abc\\.", ("22P04", NOT_ALONE, "", "", "COPY one, line 1")),
+    ("one", "", b"\\.", ("22P04", NOT_ALONE, "", "", "COPY one, line 1")),
+    ("one", "", b"abc\n\\.", ("22P04", NOT_ALONE, "", "", "COPY one, line 2")),
     (
         "one",
         "",
@@ -61,7 +78,7 @@ CASES: list[tuple[str, str, bytes, Outcome]] = [
     ("one", "", b"a\\\r\nb\n", [("a\r",), ("b",)]),
     ("one", "", b"abc\\", [("abc",)]),
     ("one", "", b"\\N\\", [(None,)]),
-    ("one", "", b"a\nb\\.c\n", ("22P04", "end-of-copy marker corrupt", "", "", "COPY one, line 2")),
+    ("one", "", b"a\nb\\.c\n", ("22P04", NOT_ALONE, "", "", "COPY one, line 2")),
     (
         "one",
         "",
@@ -69,8 +86,8 @@ CASES: list[tuple[str, str, bytes, Outcome]] = [
         ("22P04", "end-of-copy marker does not match previous newline style", "", "", "COPY one, line 2"),
     ),
     ("one", "", b"a\r\n\\.\r\n", [("a",)]),
-    ("one", "", b"a\r\n\\.", ("22P04", "end-of-copy marker corrupt", "", "", "COPY one, line 2")),
-    ("one", "", b"a\r\n\\.\r", ("22P04", "end-of-copy marker corrupt", "", "", "COPY one, line 2")),
+    ("one", "", b"a\r\n\\.", ("22P04", NOT_ALONE, "", "", "COPY one, line 2")),
+    ("one", "", b"a\r\n\\.\r", ("22P04", NOT_ALONE, "", "", "COPY one, line 2")),
     ("one", "", b"\n\n", [("",), ("",)]),
     (
         "one",
@@ -141,10 +158,16 @@ CASES: list[tuple[str, str, bytes, Outcome]] = [
         ("22P04", "end-of-copy marker does not match previous newline style", "", "", "COPY one, line 2"),
     ),
     ("one", "", b"\xef\xbb\xbfx\n", [("\ufeffx",)]),
-    ("one", "csv", b"a\n\\.\nb\n", [("a",)]),
+    ("one", "csv", b"a\n\\.\nb\n", [("\\.",), ("a",), ("b",)]),
+    ("one", "csv", b"a\n\\.\n", [("a",)]),
+    ("one", "csv", b"a\r\n\\.\r\n", [("a",)]),
+    ("one", "csv", b"a\r\\.\r", [("a",)]),
+    ("one", "csv", b"\\.\n\\.\n", [("\\.",)]),
+    ("one", "csv header", b"\\.\n", []),
+    ("three", "csv", b"1,a,b\n\\.\n", [("1", "a", "b")]),
     ("one", "csv", b"\\.", [("\\.",)]),
     ("one", "csv", b"\\.x\n", [("\\.x",)]),
-    ("one", "csv", b"a\r\n\\.\r\nb", [("a",)]),
+    ("one", "csv", b"a\r\n\\.\r\nb", [("\\.",), ("a",), ("b",)]),
     (
         "one",
         "csv",
@@ -162,7 +185,13 @@ CASES: list[tuple[str, str, bytes, Outcome]] = [
         "one",
         "csv",
         b"a\n\\.\r\n",
-        ("22P04", "end-of-copy marker does not match previous newline style", "", "", "COPY one, line 2"),
+        (
+            "22P04",
+            "unquoted carriage return found in data",
+            "",
+            "Use quoted CSV field to represent carriage return.",
+            "COPY one, line 2",
+        ),
     ),
     ("one", "csv", b'"a\n\\.\nb"\n', [("a\n\\.\nb",)]),
     ("one", "csv", b'"\\."\n', [("\\.",)]),
@@ -383,7 +412,7 @@ CASES: list[tuple[str, str, bytes, Outcome]] = [
         "three",
         "",
         b"1\ta\\.\n",
-        ("22P04", 'missing data for column "c"', "", "", 'COPY three, line 1: "1\ta"'),
+        ("22P04", NOT_ALONE, "", "", "COPY three, line 1"),
     ),
     ("three", "", b"", []),
     (
@@ -503,3 +532,19 @@ def test_copy_error_after_the_first_batch_of_rows_reports_the_correct_line_numbe
     null, double = run_async(run())
     assert (null[0], null[4]) == ("23502", 'COPY three, line 2101: "2100\t\\N\ty"')
     assert (double[0], double[4]) == ("23505", "COPY three, line 2101")
+
+
+@pytest.mark.parametrize(
+    ("columns", "data", "warns"),
+    [("a", b"x\n\\.\n", True), ("a", b'x\n"\\."\n', False), ("a, b", b"x,y\n\\.\n", False)],
+)
+def test_a_last_line_of_csv_that_could_be_a_row_is_not_dropped_silently(columns, data, warns) -> None:
+    async def run() -> None:
+        session = await Database().session()
+        await session.execute("CREATE TABLE t (a text, b text)")
+        result = await session.execute(f"COPY t ({columns}) FROM STDIN (FORMAT csv)")
+        await result.copy.write(data)
+        await result.copy.finish()
+        assert ["end-of-copy marker" in one.message for one in session.notices.take(2**20)] == [True] * warns
+
+    run_async(run())

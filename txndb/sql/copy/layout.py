@@ -33,8 +33,6 @@ class Layout(msgspec.Struct, frozen=True):
     force_null: tuple[bool, ...] = ()
     default: str | None = None
     skips_bad_rows: bool = False
-    has_strict_end_marker: bool = False
-    """Whether the end marker is data in CSV, and must be alone on its line in the text format."""
 
 
 def layout_of(node: ast.Copy, client_encoding: str, columns: Sequence[str], table: Sequence[str]) -> Layout:

@@ -1,11 +1,13 @@
 r"""Incremental splitting of COPY data into records, which are its lines without their line ends.
 
 A file's first line end decides how all its lines end: LF, CR or CRLF. A different one outside of escapes and quotes is
-an error, as is anything that follows the end marker `\.` on its line. Each chunk of input is split in one call, and is
-examined line by line only if it has special characters. Nothing is scanned again when more of a long record arrives.
+an error. Each chunk of input is split in one call, and is examined line by line only if it has special characters.
+Nothing is scanned again when more of a long record arrives.
 
-A splitter's `feed` returns the records that a chunk completes. If an error follows those records it sets `error`, and
-if the end marker follows them it sets `ended`. In both cases no more input may be fed.
+A splitter's `feed` returns the records that a chunk completes. If the end marker `\.` follows those records it sets
+`ended`. If an error follows them it sets `error`, and no more input may be fed.
+
+Invariant: the end marker never hides data. What follows it is an error in the text format, and makes it a value in CSV.
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ _EVENT: Final = re.compile(r"\\.|\r\n|\r|\n", re.DOTALL)
 one.
 """
 _END_STYLE: Final = "end-of-copy marker does not match previous newline style"
+_NOT_ALONE: Final = "end-of-copy marker is not alone on its line"
 
 
 class RecordSplitter(Protocol):
@@ -72,8 +75,7 @@ def _other_style(rest: str, end: str) -> bool:
 class TextSplitter:
     r"""Splits COPY's text format into records. A line end after a backslash is data, and `\.` ends the data."""
 
-    def __init__(self, *, has_strict_end_marker: bool = False) -> None:
-        self._has_strict_end_marker = has_strict_end_marker
+    def __init__(self) -> None:
         self.ended = False
         self.error: SqlError | None = None
         self.line_end = ""
@@ -85,6 +87,9 @@ class TextSplitter:
         """Whether the unfinished record may contain an end marker or a line end of another style."""
 
     def feed(self, text: str, *, last: bool = False, broken: bool = False) -> list[str]:
+        if self.ended:
+            self._check_trailer(text)
+            return []
         text = self._held + text
         self._held = ""
         if not last and not broken:
@@ -148,12 +153,12 @@ class TextSplitter:
                 if event[0] == "\\.":
                     self.ended = True
                     self.error = self._marker_error(record[event.end() :], closed)
-                    if before and self._has_strict_end_marker:
-                        self.error = sql_error(
-                            SqlState.BAD_COPY_FILE_FORMAT, "end-of-copy marker is not alone on its line"
-                        )
+                    if before:
+                        self.error = sql_error(SqlState.BAD_COPY_FILE_FORMAT, _NOT_ALONE)
+                    elif closed and self.error is None:
+                        self._check_trailer("".join((*records[at + 1 :], *self._open, self._held)))
                     self._open = [before]
-                    return records[:at] + ([before] if before and self.error is None else [])
+                    return records[:at]
                 if event[0][0] != "\\":
                     self.error = _bare_line_end_error(event[0][0], csv=False)
                     self._open = [before]
@@ -164,11 +169,16 @@ class TextSplitter:
         """Return the error, if any, for an end marker that `rest` follows on its line."""
         if rest[:1] == "\n" or _other_style(rest, self.line_end):
             return sql_error(SqlState.BAD_COPY_FILE_FORMAT, _END_STYLE)
-        return (
-            sql_error(SqlState.BAD_COPY_FILE_FORMAT, "end-of-copy marker corrupt")
-            if rest or not closed
-            else None
-        )
+        return sql_error(SqlState.BAD_COPY_FILE_FORMAT, _NOT_ALONE) if rest or not closed else None
+
+    def _check_trailer(self, text: str) -> None:
+        """Allow only empty lines after the end marker, which pg_restore sends."""
+        if text.strip("\r\n"):
+            self.error = sql_error(
+                SqlState.BAD_COPY_FILE_FORMAT,
+                "data follows the end-of-copy marker",
+                hint=r'Remove the line "\." or all that follows it. Write "\\." for such a value.',
+            )
 
 
 def _whole_escapes(text: str) -> int:
@@ -179,12 +189,17 @@ def _whole_escapes(text: str) -> int:
 
 
 class CsvSplitter:
-    r"""Splits CSV data into records. A line end within quotes is data, and a line that is just `\.` ends the data."""
+    r"""Splits CSV data into records. A line end within quotes is data.
+
+    A line that is just `\.` is the end marker if nothing follows it, because psql before version 18 sends it after
+    inline data. Otherwise it is a value.
+    """
 
     def __init__(self, layout: Layout) -> None:
         self.ended = False
         self.error: SqlError | None = None
-        self._has_end_marker = not layout.has_strict_end_marker
+        self._holds_marker = False
+        """Whether the input so far ends with a line that may be the end marker, which has not been returned."""
         self._quote = layout.quote
         self._escape = layout.escape
         self._breaks = re.compile(
@@ -204,15 +219,18 @@ class CsvSplitter:
         if not last and not broken and text.endswith("\r"):
             text = text[:-1]
             self._held = "\r"
-        records: list[str] = []
+        records = ["\\."] if self._holds_marker else []
         if not self.line_end:
             text = self._split_first(text, records)
         if self.line_end:
             self._split_rest(text, records)
-        if (last or broken) and self._open and self.error is None and not self.ended:
-            record = "".join(self._open)
-            # the field splitter reports an unclosed quote, and `\.` without a line end is data
-            rest = [record] if record == "\\." else self._valid_prefix([record])
+        is_followed = broken or self._open or self.error is not None
+        self._holds_marker = records[-1:] == ["\\."] and not is_followed
+        if self._holds_marker:
+            records.pop()
+            self.ended = last
+        if (last or broken) and self._open and self.error is None:
+            rest = self._valid_prefix(["".join(self._open)])  # The field splitter reports an unclosed quote.
             records += rest if last else []
         return records
 
@@ -236,7 +254,7 @@ class CsvSplitter:
         return ""
 
     def _split_rest(self, text: str, records: list[str]) -> None:
-        if self.ended or self.error is not None:
+        if self.error is not None:
             return
         lines = text.split(self.line_end)
         special = _has_other_line_end(text, self.line_end, len(lines) - 1)
@@ -258,7 +276,7 @@ class CsvSplitter:
                 complete[0] = "".join(self._open) + complete[0]
                 self._open.clear()
         self._read(rest)
-        if complete and (self._special or "\\." in complete):
+        if complete and self._special:
             complete = self._valid_prefix(complete)
             self._special = special
         records += complete
@@ -295,17 +313,8 @@ class CsvSplitter:
         self._state = state
 
     def _valid_prefix(self, records: list[str]) -> list[str]:
-        """Return the records that precede the end marker or the first error, and set `ended` or `error` if there is
-        one.
-        """
+        """Return the records that precede the first error, and set `error` if there is one."""
         for at, record in enumerate(records):
-            if record == "\\." and self._has_end_marker:
-                self.ended = True
-                return records[:at]
-            if record[:2] == "\\." and _other_style(record[2:4], self.line_end):
-                self.error = sql_error(SqlState.BAD_COPY_FILE_FORMAT, _END_STYLE)
-                self._open = []
-                return records[:at]
             if "\r" in record or "\n" in record:
                 for part in self._breaks.finditer(record):
                     if part["open"]:

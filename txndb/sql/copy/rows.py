@@ -116,11 +116,7 @@ class RowReader:
         self._names = columns
         self._env = env
         self._decoder = Decoder(layout.encoding)
-        self._splitter: RecordSplitter = (
-            CsvSplitter(layout)
-            if layout.csv
-            else TextSplitter(has_strict_end_marker=layout.has_strict_end_marker)
-        )
+        self._splitter: RecordSplitter = CsvSplitter(layout) if layout.csv else TextSplitter()
         self._fields = field_splitter(layout)
         self._parsers = [types.text_parser(t) for t in column_types]
         self._column_parsers = [column_parser(t, p) for t, p in zip(column_types, self._parsers, strict=True)]
@@ -134,6 +130,11 @@ class RowReader:
         self.reads_columns = bool(columns) and self._default_finder is None
         """Whether records without errors are converted a column at a time."""
 
+    @property
+    def has_ambiguous_end(self) -> bool:
+        """Whether the line that was taken for the end marker could also have been a row."""
+        return self._splitter.ended and self._layout.csv and self.column_count == 1
+
     def feed(self, data: bytes, batch: RowBuffer, *, last: bool = False) -> None:
         """Decode the next chunk of COPY data, and append the rows that it completes to `batch`.
 
@@ -145,12 +146,10 @@ class RowReader:
         """Do the first half of `feed`. It may run ahead of `take`, until a piece has an error."""
         decoder = self._decoder
         splitter = self._splitter
-        if splitter.ended:
-            return Piece(len(data), last, [])
         text = decoder.feed(data, last=last)
         broken = decoder.error is not None
         records = splitter.feed(text, last=last and not broken, broken=broken)
-        error = splitter.error or (None if splitter.ended else decoder.error)
+        error = splitter.error or decoder.error
         header = None
         if self._header and (records or (error is None and (last or splitter.ended))):
             self._header = False

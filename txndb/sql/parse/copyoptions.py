@@ -103,29 +103,31 @@ def _check(options: ast.CopyOptions, direction: str) -> None:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'COPY delimiter cannot be "{delimiter}"')
     if options.format == "binary" and options.header:
         raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "cannot specify HEADER in BINARY mode")
-    _only_csv("quote", csv, options.quote is not None)
+    _only_csv("QUOTE", csv, options.quote is not None)
     if len(quote.encode()) != 1:
         raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "COPY quote must be a single one-byte character")
     if csv and delimiter == quote:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "COPY delimiter and quote must be different")
-    _only_csv("escape", csv, options.escape is not None)
+    _only_csv("ESCAPE", csv, options.escape is not None)
     if options.escape is not None and len(options.escape.encode()) != 1:
         raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "COPY escape must be a single one-byte character")
     for word, columns, only in (
-        ("force quote", options.force_quote, "TO"),
-        ("force not null", options.force_not_null, "FROM"),
-        ("force null", options.force_null, "FROM"),
+        ("FORCE_QUOTE", options.force_quote, "TO"),
+        ("FORCE_NOT_NULL", options.force_not_null, "FROM"),
+        ("FORCE_NULL", options.force_null, "FROM"),
     ):
         _only_csv(word, csv, bool(columns))
         if columns and direction != only:
-            raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f"COPY {word} only available using COPY {only}")
+            code = SqlState.FEATURE_NOT_SUPPORTED if only == "TO" else SqlState.INVALID_PARAMETER_VALUE
+            raise sql_error(code, f"COPY {word} cannot be used with COPY {direction}")
     if delimiter in null:
         raise sql_error(
-            SqlState.FEATURE_NOT_SUPPORTED, "COPY delimiter must not appear in the NULL specification"
+            SqlState.INVALID_PARAMETER_VALUE,
+            "COPY delimiter character must not appear in the NULL specification",
         )
     if csv and quote in null:
         raise sql_error(
-            SqlState.FEATURE_NOT_SUPPORTED, "CSV quote character must not appear in the NULL specification"
+            SqlState.INVALID_PARAMETER_VALUE, "CSV quote character must not appear in the NULL specification"
         )
 
 
@@ -164,4 +166,4 @@ def _check_error_handling(options: ast.CopyOptions) -> None:
 
 def _only_csv(word: str, csv: bool, given: bool) -> None:
     if given and not csv:
-        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f"COPY {word} available only in CSV mode")
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f"COPY {word} requires CSV mode")

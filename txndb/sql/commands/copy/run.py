@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from txndb.errors import FeatureNotSupportedError, QueryCanceledError, RetryError, SqlError, TxndbError
 from txndb.errors.sqlstate import SqlState
@@ -37,7 +37,7 @@ from txndb.sql.executor.modify.modify_table import ModifyTable
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.parse import ast
 from txndb.sql.plan.physical import InsertPlan
-from txndb.sql.session.api import Result
+from txndb.sql.session.api import Notice, Result
 from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.configuration.timeouts import Bound
 from txndb.sql.session.planning.source import Source
@@ -77,7 +77,6 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
             )
         columns = {c.name: column_type(c) for c in table.columns if not c.hidden}
         layout = layout_of(node, session.context.settings.get("client_encoding"), names, tuple(columns))
-        layout = replace(layout, has_strict_end_marker=info.postgres.has_strict_copy_end_marker)
         column_types = [columns[name] for name in names]
         reader: RowReader | BinaryReader
         if layout.binary:
@@ -156,6 +155,7 @@ class CopyFrom:
         self.then: Callable[[], Awaitable[None]] | None = None
         self.on_success: Callable[[], None] = lambda: None
         held_input = session.services.budget.open(MemoryKind.WORKERS, session.env.process_id)
+        self._reader = reader
         self._input = InputQueue(reader, session.services.pool, held_input)
         self.batch = batch
         self.column_count = column_count
@@ -306,6 +306,12 @@ class CopyFrom:
 
     async def _finish(self) -> None:
         await self._take(b"", last=True)
+        if isinstance(self._reader, RowReader) and self._reader.has_ambiguous_end:
+            message = r"the last line, \., was taken for the end-of-copy marker"
+            hint = "If it is a value, quote it."
+            self.session.notices.add(
+                Notice("WARNING", SqlState.WARNING, message, hint=hint), may_refuse=False
+            )
         try:
             if self.loader is not None:
                 await self._finish_loading(self.loader)
