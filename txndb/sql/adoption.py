@@ -38,7 +38,7 @@ from txndb.sql.session.session import Session
 from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.startup import open_job_session, open_maintenance_session
 from txndb.sql.workers import backup_job, concurrent_index, restore_job, scheduled_jobs
-from txndb.sql.workers.job_runner import LocationDetails, attending, has_jobs, run_claimed
+from txndb.sql.workers.job_runner import LocationDetails, attending, run_claimed
 from txndb.sql.workers.subscriptions import worker
 
 UNREACHABLE_US: Final = 3600 * 1_000_000
@@ -82,7 +82,7 @@ class JobAdopter:
 
     def on_time(self) -> None:
         """Look for jobs and schedules if a poll is due. The node calls this about once a second."""
-        if self._next_poll_us <= self._monotonic_us() and not self._is_polling and has_jobs(self._services):
+        if self._next_poll_us <= self._monotonic_us() and not self._is_polling:
             self._is_polling, self._next_poll_us = True, self._monotonic_us() + self._idle_poll_us
             self._services.host.spawn(self._poll(), "job adoption")
         for scheduler in self._cron_schedulers.values():

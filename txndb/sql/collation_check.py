@@ -12,7 +12,6 @@ from collections.abc import Callable
 from typing import Final
 
 from txndb.errors import best_effort
-from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.key_versions import (
     has_collated_keys,
@@ -49,10 +48,6 @@ class CollationCheck:
         mismatch.
         """
         self._sampled: set[int] = set()
-        self._matched: set[int] = set()
-        """The ids of the indexes whose keys all matched. They are not checked again while the cluster version is too
-        old to store that result.
-        """
         self._sampling = asyncio.Lock()
         self.outdated: list[str] = []
         """The indexes whose keys do not match this node's ICU library, each as `"index" in database "name"`."""
@@ -88,9 +83,7 @@ class CollationCheck:
 
     def pending(self) -> list[tuple[TableDesc, IndexDesc]]:
         """Return the indexes that need a full check."""
-        if self._services.kv.version_in_use >= Since.COLLATION_FINGERPRINTS:
-            return self._unknown
-        return [(table, index) for table, index in self._unknown if index.id not in self._matched]
+        return self._unknown
 
     async def check_samples(self) -> None:
         """Check a sample of the keys of each index that is neither verified nor sampled yet, and store any mismatch.
@@ -117,15 +110,13 @@ class CollationCheck:
         `nodes_agree` says that all nodes are known to have the same library, which saves a second scan.
         """
         kv = self._services.kv
-        may_record = kv.version_in_use >= Since.COLLATION_FINGERPRINTS
         keys = StoredKeys(table, index)
         matches = await keys.all_match(kv)
-        if matches and may_record:
+        if matches:
             await self._store_result(table.id, index.id, matches=True)
             # Until the fingerprint was stored, a node with another library could write behind the scan.
             matches = nodes_agree or await keys.all_match(kv)
         if matches:
-            self._matched.add(index.id)
             self._log(f"the keys of index {self._describe(table, index)} match this node's ICU library")
         else:
             await self._store_result(table.id, index.id, matches=False)
@@ -142,7 +133,7 @@ class CollationCheck:
             if index is None or has_outdated_keys(table, index) or (matches and index.collation_fingerprint):
                 return
             if matches:
-                index = with_local_key_version(table, index, c.kv.version_in_use)
+                index = with_local_key_version(table, index)
             else:
                 index = with_local_keys_rejected(table, index)
             c.apply([table.with_index(index)])

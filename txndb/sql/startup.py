@@ -2,21 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 
 from txndb.errors import TxndbError, ignoring_expected_errors, log_if_internal, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import CONNECT
-from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, DatabaseDesc, Descriptor, RoleDesc, recorded
+from txndb.sql.catalog.descriptors import (
+    ROOT_ROLE_ID,
+    DatabaseDesc,
+    Descriptor,
+    PublicationDesc,
+    RoleDesc,
+    TableDesc,
+    recorded,
+)
 from txndb.sql.catalog.readset import named
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.templates import BUILT_IN_TEMPLATES, TEMPLATE1
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.commands import inspect
 from txndb.sql.commands.dispatch import UtilityStatements
-from txndb.sql.ddl.newer_properties import lost_in_older_dumps
 from txndb.sql.ddl.objects.database_versions import has_lexemes
 from txndb.sql.ddl.part_oids import find_collisions, resolve_collisions
 from txndb.sql.executor.routine_runtime import RoutineRuntime
@@ -48,7 +54,7 @@ async def open_session(
             SqlState.INVALID_AUTHORIZATION_SPECIFICATION, f'role "{user}" is not permitted to log in'
         )
     found = catalog.database(database)
-    if found is None and services.kv.version_in_use >= Since.RECORDED_OPTIONS:
+    if found is None:
         if database == TEMPLATE1:
             await _store_template1(services)
             return await open_session(services, user, database, options)
@@ -78,7 +84,7 @@ async def open_session(
 
 def _must_check_oids(services: SqlServices, database_id: int, options: dict[str, str]) -> bool:
     """The repair may wait for a long transaction. Meanwhile others must get in, if only to end that transaction."""
-    if database_id in services.has_unique_oids or services.kv.version_in_use < Since.STABLE_OIDS:
+    if database_id in services.has_unique_oids:
         return False
     return database_id not in services.checking_oids or options.get("application_name") == "pg_dump"
 
@@ -113,6 +119,30 @@ def _warn_of_other_stems(session: Session, catalog: Catalog) -> None:
         session.notices.add(Notice("WARNING", SqlState.WARNING, message, hint=hint), may_refuse=False)
 
 
+def _lost_in_older_dumps(stored: Descriptor) -> Iterator[str]:
+    """Yield an object's properties that the system catalog of PostgreSQL 15 cannot show, as plural nouns."""
+    for holder in (stored, *getattr(stored, "columns", ())):
+        if (collation := getattr(holder, "collation", None)) and collation.is_unknown_to_15:
+            yield "collations with ICU rules or of PostgreSQL 16 to 18"
+    if isinstance(stored, RoleDesc) and any(
+        one.inherit is not None or not one.may_set for one in stored.memberships
+    ):
+        yield "memberships with the options INHERIT or SET"
+    if ("datlocprovider", "b") in getattr(stored, "recorded", ()):
+        yield "databases with the locale provider builtin"
+    if isinstance(stored, PublicationDesc) and stored.sends_generated:
+        yield "publications of generated columns"
+    if not isinstance(stored, TableDesc):
+        return
+    for column in stored.columns:
+        if column.is_computed_on_read:
+            yield "virtual generated columns"
+        if (not_null := column.not_null_constraint) and (not_null.no_inherit or not column.not_null):
+            yield "NOT NULL constraints with NO INHERIT or NOT VALID"
+    if any(index.temporal_key for index in stored.indexes):
+        yield "keys WITHOUT OVERLAPS"
+
+
 def _warn_of_lossy_dump(session: Session, catalog: Catalog) -> None:
     """Tell pg_dump and pg_dumpall, which print warnings, about the properties that their catalog does not show."""
     info = session.context.info
@@ -125,7 +155,7 @@ def _warn_of_lossy_dump(session: Session, catalog: Catalog) -> None:
             for one in catalog.descriptors.values()
             if getattr(one, "database_id", one.id) == info.database_id
         ]
-    if lost := sorted({what for one in objects for what in lost_in_older_dumps(one)}):
+    if lost := sorted({what for one in objects for what in _lost_in_older_dumps(one)}):
         message = f"the dump changes or leaves out {'; '.join(lost)}"
         hint = f"Use {info.application_name} 18 with PGOPTIONS='-c {COMPATIBILITY}=postgres18'."
         session.notices.add(Notice("WARNING", SqlState.WARNING, message, hint=hint), may_refuse=False)

@@ -109,7 +109,7 @@ class FakeSession:
         self.notices = Notices(self.holdings)
         self.process_id = 0
         self.has_state = True  # Its tables are private.
-        self.inbox = Inbox(Notifications(None), None, self.holdings)
+        self.inbox = Inbox(Notifications(), None, self.holdings)
         self.options = options
         self.fail_sync: TxndbError | None = None
         self.failures: list[TxndbError] = []

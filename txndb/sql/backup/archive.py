@@ -36,7 +36,6 @@ from txndb.encoding.locations import IndexLocation
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import Timestamp, physical_us
-from txndb.releases.versions import Since
 from txndb.sql.backup.encryption import NONCE_BYTES, BackupKey, Derivation, Keyring, OtherClusterKeyError
 from txndb.sql.catalog.activity import CopyProgress
 from txndb.storage.history import Version
@@ -61,6 +60,10 @@ decode_page: Final = msgspec.msgpack.Decoder(list[Version]).decode
 _decode_file: Final = msgspec.msgpack.Decoder(list[tuple[IndexLocation, bytes]]).decode
 
 Pages = list[tuple[IndexLocation, bytes]]
+LARGE_OBJECTS_SINCE: Final = 16
+"""The first cluster version whose backups include large objects."""
+CONFIGURATION_SINCE: Final = 19
+"""The first cluster version whose backups include the cluster's zones, settings and schedules."""
 
 
 class Location(Protocol):
@@ -154,12 +157,12 @@ class Manifest(msgspec.Struct, kw_only=True):
     @property
     def has_large_objects(self) -> bool:
         """Whether the backup includes the hidden index with the large objects of each of its databases."""
-        return self.cluster_version >= Since.LARGE_OBJECTS and not self.target.tables
+        return self.cluster_version >= LARGE_OBJECTS_SINCE and not self.target.tables
 
     @property
     def has_configuration(self) -> bool:
         """Whether the backup includes the cluster's zones, settings and schedules."""
-        return self.cluster_version >= Since.RESTORED_CONFIGURATION and not self.target.databases
+        return self.cluster_version >= CONFIGURATION_SINCE and not self.target.databases
 
     @property
     def file_names(self) -> list[str]:

@@ -22,7 +22,6 @@ from txndb.encoding.locations import IndexLocation
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import Timestamp
-from txndb.releases.versions import Since
 from txndb.sql.backup.archive import (
     CATALOG_INDEX,
     FILES_AT_ONCE,
@@ -37,7 +36,7 @@ from txndb.sql.backup.archive import (
 from txndb.sql.backup.configuration import configuration_pages
 from txndb.sql.backup.memory import READ_BYTES, BackupMemory
 from txndb.sql.backup.parts import Backlog, Gap, Position, Ranges, divide
-from txndb.sql.backup.readers import WINDOW_PARTS, Page, Readers
+from txndb.sql.backup.readers import Page, Readers
 from txndb.sql.catalog.descriptors import (
     DatabaseDesc,
     Descriptor,
@@ -86,7 +85,7 @@ class BackupCheckpoint(msgspec.Struct, frozen=True, omit_defaults=True):
     files: list[DataFile]
     position: Position
     gaps: list[Gap] = []
-    """What is left to copy before `position`. There are none before `Since.BACKUP_GAPS`."""
+    """What is left to copy before `position`."""
 
 
 class _Upload(NamedTuple):
@@ -114,8 +113,6 @@ class BackupCopy:
         save: Callable[[BackupCheckpoint, int], Awaitable[None]],
     ) -> None:
         self._snapshot = kv.snapshot(Timestamp(backup.at))
-        # An older node that adopts the job would skip the gaps, and copying one part at a time leaves none.
-        self._window_parts = WINDOW_PARTS if kv.version_in_use >= Since.BACKUP_GAPS else 1
         self._archive = archive
         self._backup = backup
         self._writer = writer
@@ -176,7 +173,7 @@ class BackupCopy:
         progress.parts_done = backlog.done_count
         progress.parts_total = backlog.done_count + len(backlog.parts)
         read = partial(self._read_page, known)
-        with closing(Readers(backlog, read, self._memory, self._window_parts)) as readers:
+        with closing(Readers(backlog, read, self._memory)) as readers:
             while backlog.parts:
                 self._add_page(await readers.next_page())
                 progress.parts_done = backlog.done_count

@@ -70,7 +70,7 @@ async def restore_from_history(c: DdlContext, request: RestoreRequest, view: Sna
         c.kv, view, c.info.database_id, [*moved, *(table.row_location for table in emptied)]
     )
     await keeper.keep_readable()
-    counters = await read_counters(c, selection, sequence_state(c).cache, view)
+    counters = await read_counters(selection, sequence_state(c).cache, view)
     await copy_rows(c, keeper, moved)
     for table in emptied:
         await refill.lock_empty(c, c.current(table))

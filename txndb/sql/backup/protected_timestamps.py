@@ -35,9 +35,9 @@ class ProtectedTimestamp(msgspec.Struct, frozen=True, omit_defaults=True):
     the job ends (rule J6).
     """
     until: int = 0
-    """For a *timed* protection, the timestamp at which it expires (rule U7). Since cluster version 16."""
+    """For a *timed* protection, the timestamp at which it expires (rule U7)."""
     only: tuple[int, ...] = ()
-    """If this is not empty, all other tables are spared. Since cluster version 16."""
+    """If this is not empty, all other tables are spared."""
     process_id: int = 0
     """For the *hold* of a node's running work (rule Z5), the session that needs the oldest versions."""
 

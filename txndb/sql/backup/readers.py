@@ -58,11 +58,10 @@ class Page(NamedTuple):
 class Readers:
     """The reads of one run of a backup. The caller must `close` this."""
 
-    def __init__(self, backlog: Backlog, read: ReadPage, memory: BackupMemory, window_parts: int) -> None:
+    def __init__(self, backlog: Backlog, read: ReadPage, memory: BackupMemory) -> None:
         self._backlog = backlog
         self._read = read
         self._memory = memory
-        self._window_parts = window_parts
         self._reads: dict[Part, asyncio.Task[Page]] = {}
         self._read_to: dict[Part, Position] = {}
         """Where the next read begins, for each part that has pages in the queue."""
@@ -122,7 +121,7 @@ class Readers:
         load = Counter(part.leaseholder for part in self._reads)
         candidates = (
             part
-            for part in islice(self._backlog.parts, self._window_parts)
+            for part in islice(self._backlog.parts, WINDOW_PARTS)
             if part not in self._reads
             and load[part.leaseholder] < LEASEHOLDER_READS_MAX
             and self._next_start(part).key < part.end

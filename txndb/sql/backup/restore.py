@@ -248,8 +248,8 @@ class Restore:
         self,
         moved: Mapping[IndexLocation, IndexLocation],
         ingest: Callable[[list[Writes]], Awaitable[object]],
-        first: RestoreCheckpoint = RestoreCheckpoint(),
-        save: Callable[[RestoreCheckpoint], Awaitable[None]] | None = None,
+        first: RestoreCheckpoint,
+        save: Callable[[RestoreCheckpoint], Awaitable[None]],
     ) -> None:
         """Copy the rows from the checkpoint `first` on, and save a checkpoint after each file."""
         layers = self._layers(moved)
@@ -273,10 +273,9 @@ class Restore:
                     for at in range(0, len(pages), PAGES_SENT):
                         group = pages[at : at + PAGES_SENT]
                         await ingest([_moved_rows(then, page, index, moved[index]) for index, page in group])
-                    if save is not None:
-                        await save(
-                            RestoreCheckpoint(layer, number + 1, then.last_key, backup.files[number].sha256)
-                        )
+                    await save(
+                        RestoreCheckpoint(layer, number + 1, then.last_key, backup.files[number].sha256)
+                    )
             progress.parts_done += 1
 
 

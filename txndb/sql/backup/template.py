@@ -48,7 +48,7 @@ async def copy_template(
     selection.add_template(template.database, database)
     _keep_shared_objects(c, template, selection)
     ids = await assign_ids(selection, {}, c.new_storage_ids) | selection.standing
-    for old_id, counter in (await read_counters(c, selection, sequences, template.view)).items():
+    for old_id, counter in (await read_counters(selection, sequences, template.view)).items():
         c.txn.put(sequence_key(ids[old_id]), counter)
     moved = moved_indexes(selection, ids)
     await copy_rows(c, SnapshotKeeper(c.kv, template.view, template.database.id, moved), moved)
@@ -73,13 +73,11 @@ def _keep_shared_objects(c: DdlContext, template: TemplateSnapshot, selection: S
         raise RetryError("the catalog changed while the statement ran").with_cause(RetryCause.SCHEMA_CHANGE)
 
 
-async def read_counters(
-    c: DdlContext, selection: Selection, cache: SequenceCache, view: Snapshot
-) -> dict[int, bytes]:
+async def read_counters(selection: Selection, cache: SequenceCache, view: Snapshot) -> dict[int, bytes]:
     """Return the stored counters for the copies of the selected sequences, by their old storage ids."""
     sequences = [sequence for sequence in selection.made.values() if isinstance(sequence, SequenceDesc)]
     return {
-        sequence.storage_id: replace(counter, holders=(), source=0).encode(sequence, c.kv.version_in_use)
+        sequence.storage_id: replace(counter, holders=(), source=0).encode()
         for sequence, counter in zip(sequences, await cache.read(sequences, view), strict=True)
     }
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import BINARY_VERSION, Since
+from txndb.releases.versions import BINARY_VERSION
 from txndb.sql.binder.definitions.resolver import Resolver, list_node
 from txndb.sql.binder.privileges import RelationPrivileges, RequiredPrivileges
 from txndb.sql.bridge import yield_point
@@ -301,21 +301,19 @@ class BindContext:
         """Whether the expression that is being bound must have the same value in every session."""
         return self.is_restored or self.is_as_stored or self.resolver is not None
 
-    def check_storable(self, what: str, since: int) -> None:
-        """Raise 0A000 if a definition that is to be stored uses a feature which older nodes could not bind."""
-        if self.resolver is not None and self.cluster_version < since:
+    def check_storable(self, what: str, version: int) -> None:
+        """Raise 0A000 if a definition that is to be stored uses a feature that needs a later cluster version."""
+        if self.resolver is not None and self.cluster_version < version:
             raise FeatureNotSupportedError(
                 f"{what} cannot be used in a definition before all members of the cluster run this release",
                 hint="See txndb_cluster_version in /metrics.",
             )
 
-    def corrects(self, node: ast.Correctable, since: int = Since.CORRECTED_EXPRESSIONS) -> bool:
+    def corrects(self, node: ast.Correctable) -> bool:
         """Return whether an expression has its corrected meaning, and record that if it is to be stored."""
         if node.is_uncorrected:
             return False
         if resolver := self.resolving(node):
-            if self.cluster_version < since:
-                return False
             resolver.corrected.add(node.pos)
         return True
 
@@ -409,8 +407,6 @@ class BindContext:
         """Bring the CTEs of a query's WITH clause into scope."""
         names: set[str] = set()
         for table in tables:
-            if isinstance(table.query, ast.Merge):
-                self.check_storable("MERGE in WITH", Since.EXPRESSIONS_OF_18)
             if table.name in names:
                 raise sql_error(
                     SqlState.DUPLICATE_ALIAS,

@@ -101,7 +101,7 @@ class SessionState(msgspec.Struct, kw_only=True):
     copying: CopyProgress | None = None
     copy_statement: CopyStatement | None = None
     tls: dict[str, str | int | bool | None] = {}
-    """The session's columns of pg_stat_ssl. A node of an older release does not report them."""
+    """The session's columns of pg_stat_ssl."""
     role_id: int = ROOT_ROLE_ID
     transaction_us: int = 0
     attempt: bytes = b""
@@ -114,7 +114,7 @@ class SessionState(msgspec.Struct, kw_only=True):
     blocked_ddl_age: int = 0
     """The `age` of the last DDL that has had to wait for this transaction."""
     blocked_ddl_ages: tuple[int, ...] = ()
-    """The same for all recent DDL. A node of an older release reports neither this nor the next two fields."""
+    """The same for all recent DDL."""
     locks_catalog: bool = False
     """Whether its DDL holds the catalog's version row, so that no node can acquire a catalog lease."""
     awaits_catalog: bool = False
@@ -187,7 +187,6 @@ class ClusterActivity(msgspec.Struct):
     sessions: list[SessionState] = []
     locks: list[RowLocks] = []
     memory: list[MemoryUse] = []
-    """A node of an older release neither reports nor reads this, or the following fields."""
     metadata_locks: list[MetadataLock] = []
     metadata_waits: list[MetadataWait] = []
 
@@ -237,9 +236,8 @@ class ClusterActivity(msgspec.Struct):
 
         Wound-wait breaks every cycle, unless it has a wait for an advisory lock or a READ COMMITTED wait for a row. The
         victim is the transaction that began last among the latter, or else the advisory waiter with the highest process
-        id. Nodes of older releases choose the same victims. But a migration that waits for a row is chosen before them,
-        and a cycle through a request for a metadata lock is left to `deadlocked_users` (rule Y6). A wait that can end
-        without an error goes first of all.
+        id. But a migration that waits for a row is chosen before them, and a cycle through a request for a metadata
+        lock is left to `deadlocked_users` (rule Y6). A wait that can end without an error goes first of all.
         """
         waits = replace(
             self, metadata_waits=[wait for wait in self.metadata_waits if not wait.is_request]
@@ -353,7 +351,7 @@ class StatementReport(msgspec.Struct):
     evictions: int
     reset_us: int
     transactions: dict[int, TransactionCounts] = {}
-    """The counts by database id since `started_us`. A node of an older release reports neither field."""
+    """The counts by database id since `started_us`."""
     started_us: int = 0
     scans: list[tuple[tuple[int, int], int]] | None = None
     """The node's `ScanCounts` since `started_us`, or None if its release does not count scans."""

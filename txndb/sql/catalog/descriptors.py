@@ -214,8 +214,7 @@ class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     collation: Collation | None = None
     has_routine_collations: bool = False
     """For an index expression, whether all its stored values were computed with collations applied to function
-    parameters and to jsonb. Nodes from before `Since.ROUTINE_COLLATIONS` do not apply them, and may compute other
-    values.
+    parameters and to jsonb. Before cluster version 10, other values were computed without them.
     """
     is_computed_on_read: bool = False
     """Whether this is a VIRTUAL generated column. Rows hold NULL at its position (`binder.query.virtual_columns`)."""
@@ -557,11 +556,11 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
     """The foreign keys, from or to this table, that ignore changes of its rows (DISABLE TRIGGER ALL)."""
     has_lost_data: bool = False
     """Whether the table had keys in a range that lost every replica. It may then be neither read nor written, because
-    it would seem smaller. Since cluster version 11."""
+    it would seem smaller."""
     group: Group | None = None
-    """The tablespace that the table is in. Since cluster version 15."""
+    """The tablespace that the table is in."""
     is_reference: bool = False
-    """Whether the table is in the tablespace `txndb_reference` (rule N9). Since cluster version 15."""
+    """Whether the table is in the tablespace `txndb_reference` (rule N9)."""
     reference_version: int = 0
     """Grows with each commit that writes to or alters a reference table. It is kept when the table stops being one."""
     part_oids: tuple[PartOid, ...] = ()
@@ -1193,9 +1192,9 @@ class FunctionDesc(_InSchema, frozen=True, tag="function"):
     owner_id: int = ROOT_ROLE_ID
     acl: Acl | None = None
     is_corrected: bool = False
-    """Whether the body was stored since `Since.CORRECTED_EXPRESSIONS`. An index may hold an older one's results."""
+    """Whether the body was stored since cluster version 17. An index may hold an older one's results."""
     has_corrections_of_22: bool = False
-    """Whether the body was stored since `Since.ROW_BETWEEN` and `Since.CORRECTED_XML`, for the same reason."""
+    """Whether the body was stored since cluster version 22, for the same reason."""
     has_immutable_body: bool = False
     """Whether it counts as immutable although it is not marked so (`ddl.functions.simple_functions`)."""
 

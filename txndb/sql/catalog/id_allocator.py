@@ -10,7 +10,6 @@ from collections.abc import Sequence
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.catalog import store
 from txndb.sql.catalog.descriptors import FIRST_USER_ID
 from txndb.sql.catalog.oids import EPOCH_IDS, OID_END, epoch_of, oid_of
@@ -38,7 +37,7 @@ class IdAllocator:
         """Return `count` rising storage ids, each of which has a free oid."""
         async with self._lock:
             is_alone = await self._is_alone(catalog)
-            if not is_alone or len(self._free) < count or self._must_wrap(self._free[count - 1]):
+            if not is_alone or len(self._free) < count or oid_of(self._free[count - 1]) >= OID_END:
                 self._free = ()
                 self._free = await self._reserve(count, count + store.IDS_IN_ADVANCE * is_alone)
             ids = list(self._free[:count])
@@ -51,15 +50,11 @@ class IdAllocator:
             return catalog.highest_id < self._end - len(self._free)
         return await self._kv.snapshot().get([store.NEXT_ID_KEY]) == [store.encode_counter(self._end)]
 
-    def _must_wrap(self, next_id: int) -> bool:
-        may_wrap = epoch_of(next_id) > 0 or self._kv.version_in_use >= Since.STABLE_OIDS
-        return may_wrap and oid_of(next_id) >= OID_END
-
     async def _reserve(self, count: int, size: int) -> Sequence[int]:
         """Advance the counter by `size` or more, until it has passed `count` free ids. Return all free ones."""
 
         def start_of(counter: int) -> int:
-            if self._must_wrap(counter + count - 1):
+            if oid_of(counter + count - 1) >= OID_END:
                 return (epoch_of(counter) + 1) * EPOCH_IDS + FIRST_USER_ID
             return counter
 

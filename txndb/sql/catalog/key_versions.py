@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.types import icu
 
@@ -68,19 +67,16 @@ def without_key_version(index: IndexDesc) -> IndexDesc:
     return replace(index, collation_versions=(), collation_fingerprint="", rejected_fingerprints=())
 
 
-def with_local_key_version(table: TableDesc, index: IndexDesc, cluster_version: int) -> IndexDesc:
+def with_local_key_version(table: TableDesc, index: IndexDesc) -> IndexDesc:
     """Return the descriptor with a record that the index's sort keys match this node's ICU library."""
-    index = replace(without_key_version(index), collation_versions=_local_versions(table, index))
-    if cluster_version < Since.COLLATION_FINGERPRINTS:
-        return index
-    return replace(index, collation_fingerprint=local_fingerprint(table, index))
+    return replace(
+        without_key_version(index),
+        collation_versions=_local_versions(table, index),
+        collation_fingerprint=local_fingerprint(table, index),
+    )
 
 
 def with_local_keys_rejected(table: TableDesc, index: IndexDesc) -> IndexDesc:
-    """Return an index's descriptor with a record that its stored sort keys do not match this node's ICU library.
-
-    Unlike a record of a match, this stays true whatever older nodes write, so it needs no cluster version gate. If an
-    older node drops the field, the keys are checked again.
-    """
+    """Return an index's descriptor with a record that its stored sort keys do not match this node's ICU library."""
     rejected = {*index.rejected_fingerprints, local_fingerprint(table, index)}
     return replace(index, rejected_fingerprints=tuple(sorted(rejected)))

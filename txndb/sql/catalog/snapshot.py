@@ -18,7 +18,6 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
-from txndb.sql.catalog.compat import older_spelling
 from txndb.sql.catalog.descriptors import (
     BUILT_IN_ROLES,
     PG_CATALOG_OID,
@@ -298,17 +297,13 @@ class Catalog:
             self.noted.add(key)
         return self._named.get(key, ())
 
-    def _find_scoped(self, key: LookupKey) -> Any:
-        self.note((older_spelling(key),))
-        return self._find(key)
-
     def database(self, name: str) -> DatabaseDesc | None:
         """Return the database of that name."""
         return next(iter(self._find(named("database", name))), None)
 
     def schema(self, name: str, database_id: int = 0) -> SchemaDesc | None:
         """Return the schema of that name in a database, or None. This includes `public`, which all databases share."""
-        own: SchemaDesc | None = next(iter(self._find_scoped(schema_named(database_id, name))), None)
+        own: SchemaDesc | None = next(iter(self._find(schema_named(database_id, name))), None)
         if own is not None and database_id:
             return own
         shared: SchemaDesc | None = next(iter(self._find(schema_named(0, name))), None)
@@ -415,7 +410,7 @@ class Catalog:
 
     def overloads(self, database_id: int, name: str, schema_id: int) -> Sequence[FunctionDesc]:
         """Return the functions and procedures of that name in a schema."""
-        found: Sequence[FunctionDesc] = self._find_scoped(functions_named(database_id, schema_id, name))
+        found: Sequence[FunctionDesc] = self._find(functions_named(database_id, schema_id, name))
         return found
 
     def extension(self, database_id: int, name: str) -> ExtensionDesc | None:

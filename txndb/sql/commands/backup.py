@@ -14,13 +14,19 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import make_timestamp, physical_us
-from txndb.releases.versions import Since
-from txndb.sql.backup.archive import MANIFEST, Archive, BadFileError, Manifest, name_prefix
+from txndb.sql.backup.archive import (
+    CONFIGURATION_SINCE,
+    MANIFEST,
+    Archive,
+    BadFileError,
+    Manifest,
+    name_prefix,
+)
 from txndb.sql.backup.encryption import KEY_OPTION, PASSPHRASE_OPTION, Derivation, Keyring
 from txndb.sql.backup.request import RestoreRequest
 from txndb.sql.backup.targets import TargetName, TargetNames
 from txndb.sql.catalog.activity import CopyProgress
-from txndb.sql.commands.jobs import require_jobs, require_writable
+from txndb.sql.commands.jobs import require_writable
 from txndb.sql.parse.ast.backups import BackupStatement, RestoreFromHistory
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
 from txndb.sql.session.blocks.block import Block
@@ -119,7 +125,7 @@ def _row(backup: Manifest) -> tuple[Datum, ...]:
     return backup.name, kind, backup.target.text, *times, size, backup.cluster
 
 
-def check_options(session: Session, node: BackupStatement) -> None:
+def check_options(node: BackupStatement) -> None:
     for name, value in node.options:
         statements, valued = _OPTIONS.get(name, ((), False))
         lacks_backup = isinstance(node, RestoreFromHistory) and name not in RestoreRequest._fields
@@ -129,8 +135,6 @@ def check_options(session: Session, node: BackupStatement) -> None:
             raise sql_error(
                 SqlState.SYNTAX_ERROR, f'option "{name}" {"needs a" if valued else "takes no"} value'
             )
-        if name == "detached" or (name in (PASSPHRASE_OPTION, KEY_OPTION) and node.verb == "BACKUP"):
-            require_jobs(session, f'option "{name}"')
     if sum(name in (PASSPHRASE_OPTION, KEY_OPTION) for name, _ in node.options) > 1:
         raise sql_error(SqlState.SYNTAX_ERROR, f"give only one {PASSPHRASE_OPTION} or {KEY_OPTION}")
     if "skip_unmatched_localities" in dict(node.options) and "cluster_configuration" not in dict(
@@ -143,22 +147,10 @@ def check_options(session: Session, node: BackupStatement) -> None:
 
 async def open_archive(session: Session, node: BackupStatement) -> Archive:
     """Check a statement's options, and open its location."""
-    check_options(session, node)
-    if node.verb != "SHOW" and session.services.kv.version_in_use < Since.BACKUPS:
-        raise sql_error(
-            SqlState.FEATURE_NOT_SUPPORTED,
-            f"{node.verb} needs all members of the cluster to run this release",
-        )
+    check_options(node)
     keyring = Keyring.from_options(dict(node.options))
     progress = CopyProgress(node.verb.lower().replace("show", "verify"))
     location = await session.services.admin.open_location(node.location)
-    # An older member that adopted the job would take the address for an invalid path, and fail the job.
-    needs_newer_members = node.verb != "SHOW" and location.address.startswith(("gs://", "azure://"))
-    if needs_newer_members and session.services.kv.version_in_use < Since.MORE_OBJECT_STORES:
-        raise sql_error(
-            SqlState.FEATURE_NOT_SUPPORTED,
-            f"the location {location.address} needs all members of the cluster to run this release",
-        )
     return Archive(location, progress, keyring)
 
 
@@ -236,14 +228,11 @@ async def _restore(
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED, f"the backup needs cluster version {last.cluster_version}"
         )
-    if "new_table_name" in options and session.services.kv.version_in_use < Since.RESTORED_CONFIGURATION:
-        message = 'option "new_table_name" needs all members of the cluster to run this release'
-        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message)
     if "cluster_configuration" in options and not last.has_configuration:
         raise sql_error(
             SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
             f'backup "{last.name}" has no zones, cluster settings or schedules',
-            detail=f"Only backups of a whole cluster have them, since cluster version {Since.RESTORED_CONFIGURATION}.",
+            detail=f"Only backups of a whole cluster have them, since cluster version {CONFIGURATION_SINCE}.",
         )
     details = RestoreDetails(
         location=archive.location.address,

@@ -40,7 +40,7 @@ from txndb.sql.session.running.past_rows import PastRows, historical_query
 from txndb.sql.session.session import Session
 from txndb.sql.session.shared.redaction import whole_for_log
 from txndb.sql.workers import concurrent_index
-from txndb.sql.workers.job_runner import attending, has_jobs, new_record, owner_of, run_or_follow, store_job
+from txndb.sql.workers.job_runner import attending, new_record, owner_of, run_or_follow, store_job
 
 DISCONNECT_WAIT_S: Final = 0.2
 """How long DROP DATABASE waits for sessions to end. This is short, because the others only cause a warning."""
@@ -63,15 +63,11 @@ async def run_ddl_statement(
     # An older transaction that uses a changed object may wound the DDL each time it renews its lease. All those
     # retries together count as one lock wait.
     wait_us = session.context.timeouts.lock_us or session.services.kv.limits.lock_wait_us
-    if isinstance(node, ast.CreateIndex | ast.Reindex) and node.concurrently and has_jobs(session.services):
+    if isinstance(node, ast.CreateIndex | ast.Reindex) and node.concurrently:
         return await _build_as_job(session, node, source, wait_us)
     outcome = await session.transactions.autocommit(
         lambda own: ddl_in(session, node, source, own, params), lock_wait_us=wait_us
     )
-    if outcome.unbuilt:
-        await concurrent_index.build_indexes(
-            session, None, concurrent_index.IndexBuildDetails(outcome.unbuilt), wait_us
-        )
     return Result(outcome.tag)
 
 

@@ -19,7 +19,7 @@ from txndb.sql.session.monitoring.audit import audit_line
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.types.core import SqlType
-from txndb.sql.workers.job_runner import has_jobs, wait_for_job
+from txndb.sql.workers.job_runner import wait_for_job
 
 _STATUS_AFTER: Final = {"CANCEL": Status.CANCELED, "PAUSE": Status.PAUSED, "RESUME": Status.RUNNING}
 
@@ -29,16 +29,6 @@ def result_columns(types: Mapping[str, SqlType]) -> tuple[ColumnInfo, ...]:
 
 
 SHOW_JOBS_COLUMNS: Final = result_columns(JOB_COLUMNS)
-
-
-def require_jobs(session: Session, what: str) -> None:
-    if not has_jobs(session.services):
-        hint = "See txndb_cluster_version in /metrics."
-        raise sql_error(
-            SqlState.FEATURE_NOT_SUPPORTED,
-            f"{what} needs all members of the cluster to run this release",
-            hint=hint,
-        )
 
 
 def require_writable(session: Session, what: str) -> None:

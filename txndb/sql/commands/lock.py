@@ -25,7 +25,6 @@ from txndb.encoding.keys import encode_int, table_prefix
 from txndb.errors import FeatureNotSupportedError, LockTimeoutError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.releases.versions import Since
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import DELETE, INSERT, MAINTAIN, SELECT, TRUNCATE, UPDATE
@@ -84,10 +83,9 @@ async def _try_to_lock(session: Session, node: ast.LockTables, block: Block, att
         await attempt.settle(catalog)
         return
     txn = block.txn
-    if txn is None or session.services.kv.version_in_use < Since.SPAN_LOCKS:
-        where = "in a read-only transaction" if txn is None else "before all members run this release"
+    if txn is None:
         raise FeatureNotSupportedError(
-            f"LOCK in {node.mode} mode is not supported {where}", position=node.pos
+            f"LOCK in {node.mode} mode is not supported in a read-only transaction", position=node.pos
         )
     catalog_use.bypass_cache(frozenset(table.id for table in tables if table.is_reference), writes=False)
     if node.mode in _DESCRIPTOR_LOCKS:

@@ -59,7 +59,7 @@ async def begin_command(session: Session, text: str) -> Command:
             SqlState.ACTIVE_SQL_TRANSACTION, "START_REPLICATION cannot run inside a transaction block"
         )
     async with session.current_names():
-        slots.check_may_use_slots(session.services.kv, session.context.functions)
+        slots.check_may_use_slots(session.context.functions)
     return command
 
 

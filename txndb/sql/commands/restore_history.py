@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from txndb.encoding.keys import POLICY
 from txndb.errors import SnapshotTooOldError, sql_error
 from txndb.primitives.datum import Datum
-from txndb.releases.versions import Since
 from txndb.sql.backup.from_history import restore_from_history
 from txndb.sql.commands.backup import check_options, restore_request
 from txndb.sql.commands.ddl import ddl_in
@@ -28,14 +27,13 @@ async def run(
 ) -> Result:
     services = session.services
     control = services.admin.control
-    check_options(session, node)
+    check_options(node)
     require_writable(session, "RESTORE")
     assert node.as_of is not None
     values = time_parameters(params, source.param_types, session.env)
     read_ts = as_of_timestamp(services, session.env, node.as_of, values)
 
     async def restore(c: DdlContext, _: ast.Statement) -> DdlOutcome:
-        c.needs("objects from the cluster's history", version=Since.TEMPLATE_COPIES)
         before = c.catalog
         view = services.kv.snapshot(read_ts)
         (policy,) = await view.get([POLICY])

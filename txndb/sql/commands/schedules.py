@@ -12,7 +12,7 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.commands.backup import backup_details, describe, open_archive
-from txndb.sql.commands.jobs import require_jobs, require_writable, result_columns
+from txndb.sql.commands.jobs import require_writable, result_columns
 from txndb.sql.jobs.records import allocate_id
 from txndb.sql.jobs.schedules import (
     ALWAYS,
@@ -91,7 +91,6 @@ async def create_schedule(
 ) -> Result:
     services = session.services
     options = _check_options(node)
-    require_jobs(session, "CREATE SCHEDULE")
     require_writable(session, "CREATE SCHEDULE")
     archive = await open_archive(session, node.backup)
     now_us = services.wall_us()

@@ -39,7 +39,6 @@ from txndb.sql.session.configuration.settings import (
     AUTHORIZATION,
     GUARDED,
     ROLE,
-    TENANT_SETTINGS,
     display_name,
     warn_if_misleading,
 )
@@ -150,7 +149,6 @@ async def alter_settings(
 
     async def try_change(used: Block, attempt: DdlAttempt) -> Result:
         c = await ddl_context(session, used, tag, attempt)
-        c.needs("settings of databases and roles", node.pos)
         await store_template(c, node.database or "")
         owner, role_id = _owner(c, node)
         fixed = set() if c.acl_checker.superuser else set(GUARDED) - {ROLE}
@@ -162,8 +160,6 @@ async def alter_settings(
             if s.role_id != role_id or (s.name != name.lower() if name else s.name in fixed)
         ]
         if name is not None and value is not None:
-            if name.lower() in TENANT_SETTINGS:
-                c.needs("weights and limits of tenants", node.pos, Since.TENANTS)
             checked = session.context.settings.check(name, value)
             warn_if_misleading(name, value, session.context.locks.warn)
             # Release 0.22 knows `none` only as `postgres15`.

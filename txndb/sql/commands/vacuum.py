@@ -8,7 +8,6 @@ from typing import Final
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.releases.versions import Since
 from txndb.sql.catalog.acl.lists import MAINTAIN
 from txndb.sql.catalog.descriptors import DATABASE_OWNER_ID, TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of
@@ -112,11 +111,6 @@ async def _purge_dropped(
     with reading(services, block) as used:
         if not session.context.info.acl_checker(await used.catalog_use.tracking_catalog()).superuser:
             raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, "must be superuser to purge dropped data")
-    if services.kv.version_in_use < Since.DISK_RESERVE:
-        raise sql_error(
-            SqlState.FEATURE_NOT_SUPPORTED,
-            f"VACUUM (PURGE_DROPPED) needs cluster version {Since.DISK_RESERVE}",
-        )
     if session.context.reads_only:
         raise sql_error(
             SqlState.READ_ONLY_SQL_TRANSACTION,

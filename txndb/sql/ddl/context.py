@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from txndb.encoding.locations import IndexLocation
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.resources.pool import Pool
 from txndb.sql.binder.scalar.variables import Variables
 from txndb.sql.binder.scope import BindContext
@@ -181,10 +180,9 @@ class DdlContext:
         return replace(table, primary=primary, indexes=tuple(others))
 
     async def with_new_storage(self, *indexes: IndexDesc) -> list[IndexDesc]:
-        """Return the indexes with new ids. They keep their oids, if they have any and the cluster version allows."""
-        keeps_oids = self.kv.version_in_use >= Since.STABLE_OIDS
+        """Return the indexes with new ids. They keep their oids, if they have any."""
         return [
-            replace(index, id=new_id, object_id=index.oid if keeps_oids else index.object_id)
+            replace(index, id=new_id, object_id=index.oid)
             for index, new_id in zip(indexes, await self.new_storage_ids(len(indexes)), strict=True)
         ]
 
@@ -230,7 +228,7 @@ class DdlContext:
         made.required_privileges.with_policies = False
         return made
 
-    def needs(self, what: str, position: int = 0, version: int = Since.SCHEMA_OBJECTS) -> None:
+    def needs(self, what: str, position: int, version: int) -> None:
         """Raise 0A000 if the cluster version is below `version`, which the feature described by `what` requires.
 
         Nodes of an older release would not see such objects, or would not enforce their rules.
@@ -254,7 +252,7 @@ class DdlContext:
 
         If the table is as it was committed, all its writers enforce the constraint, and need not wait (rule Y5).
         """
-        if self.kv.version_in_use < Since.METADATA_LOCKS or self.txn.snapshot is not None:
+        if self.txn.snapshot is not None:
             return None
         committed = self.concurrency.committed.descriptors
         parent_ids = [key.table_id for key in table.foreign_keys]

@@ -31,7 +31,6 @@ from txndb.sql.ddl.index_data.backfill import check_entries_stay
 from txndb.sql.ddl.integrity.not_nulls import check_not_nulls
 from txndb.sql.ddl.lookup import must_own_named
 from txndb.sql.ddl.named_constants import follow_renames
-from txndb.sql.ddl.newer_properties import check_newer_properties
 from txndb.sql.ddl.objects import collations, databases, extension_scripts, extensions, text_search, types
 from txndb.sql.ddl.part_oids import assign_part_oids
 from txndb.sql.ddl.partitioning.keys import check_partition_key_types
@@ -206,8 +205,7 @@ STATEMENTS: Final = _by_syntax(
 async def _update_dependents(c: DdlContext, before: Catalog, node: ast.Statement) -> None:
     """Propagate a statement's catalog changes to the objects that depend on them, such as child tables.
 
-    This also rejects a name that a relation and a type would share, and converts the changes to the storage format of
-    the cluster version.
+    This also rejects a name that a relation and a type would share.
     """
     for _, made in c.changes_since(before):
         if isinstance(made, TableDesc | ViewDesc | TypeDesc):
@@ -230,7 +228,6 @@ async def _update_dependents(c: DdlContext, before: Catalog, node: ast.Statement
     collations.record_collation_versions(c, before)
     check_not_nulls(c, before)
     indexes.check_key_types(c, before)
-    check_newer_properties(c, before)
     follow_renames(c, before)
     await assign_part_oids(c, before)
     store_changes(c, before)

@@ -6,13 +6,11 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.scalar.collations import user_collation
 from txndb.sql.binder.scope import must_be_here
 from txndb.sql.catalog.acl.lists import TRUNCATE, noun
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import (
-    PUBLIC_SCHEMA_ID,
     DatabaseDesc,
     Descriptor,
     SequenceDesc,
@@ -68,8 +66,7 @@ async def _drop_database(c: DdlContext, name: ast.Name, node: ast.Drop) -> None:
             c.discard(one, *one.all_indexes)
         elif isinstance(one, SequenceDesc):
             c.txn.delete(sequence_key(one.storage_id))
-    if c.kv.version_in_use >= Since.LARGE_OBJECTS:
-        c.discard_keys(found.large_object_location)
+    c.discard_keys(found.large_object_location)
     c.apply([], [found.id, *(one.id for one in contents)])
 
 
@@ -142,8 +139,6 @@ def _address(c: DdlContext, node: ast.Drop, name: ast.Name) -> Address | None:
         case ObjectKind.SCHEMA:
             if (found := c.catalog.schema(name.name, c.info.database_id)) is None:
                 c.missing(SqlState.INVALID_SCHEMA_NAME, f'schema "{name.name}"', node.if_exists)
-            elif found.id == PUBLIC_SCHEMA_ID:
-                c.needs("a database without the schema public", node.pos, Since.DATABASE_DETAILS)
         case _:
             found = _relation(c, node, name)
     return None if found is None else Address(found.id)
@@ -231,8 +226,7 @@ async def truncate_tables(c: DdlContext, tables: list[TableDesc], options: Trunc
     """Give every index of these tables a new id, which turns its old data into garbage."""
     for table in tables:
         c.discard(table, *table.all_indexes)
-        if c.kv.version_in_use >= Since.LOGICAL_REPLICATION:
-            record_replacement(c.txn, table, options)
+        record_replacement(c.txn, table, options)
         c.apply([await c.with_new_index_ids(replace(table, has_lost_data=False))])
     if options.restart_identity:
         await _restart_identity(c, tables)

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.scalar.collations import find_collation
 from txndb.sql.catalog.descriptors import (
     HEAP,
@@ -41,18 +40,16 @@ _STORAGE_LETTERS: Final = {
 }
 
 
-def record(c: DdlContext, desc: T, **values: Any) -> T:
+def record(desc: T, **values: Any) -> T:
     """Return the descriptor with option values recorded for the system catalogs, such as `attstattarget=100`.
 
-    A value of None removes the option. Nothing is recorded while the cluster version is too old to store options.
+    A value of None removes the option.
     """
-    if c.kv.version_in_use < Since.RECORDED_OPTIONS:
-        return desc
     merged = dict(desc.recorded) | values
     return replace(desc, recorded=tuple(sorted(item for item in merged.items() if item[1] is not None)))
 
 
-def with_parameters(c: DdlContext, desc: T, change: ast.SetOptions) -> T:
+def with_parameters(desc: T, change: ast.SetOptions) -> T:
     """Set or reset the storage parameters of a table, an index or a column."""
     kind = desc.method if isinstance(desc, IndexDesc) else "heap" if isinstance(desc, TableDesc) else "column"
     field = "attoptions" if kind == "column" else "reloptions"
@@ -69,7 +66,7 @@ def with_parameters(c: DdlContext, desc: T, change: ast.SetOptions) -> T:
                 raise FeatureNotSupportedError("tables declared WITH OIDS are not supported")
             continue
         if name == BUCKET_COUNT and isinstance(desc, IndexDesc):
-            _check_may_shard(c, desc)
+            _check_may_shard(desc)
         found = STORAGE_PARAMETERS.get(name)
         partitioned = isinstance(desc, TableDesc) and desc.strategy and not namespace
         if found is None or (namespace or kind) not in found.context or partitioned:
@@ -81,17 +78,16 @@ def with_parameters(c: DdlContext, desc: T, change: ast.SetOptions) -> T:
             options.append(f"{name}={normal if name in ('columnar', BUCKET_COUNT) else value}")
     if isinstance(desc, IndexDesc):
         desc = replace(desc, buckets=int(dict(one.split("=", 1) for one in options).get(BUCKET_COUNT, 0)))
-    return record(c, desc, **{field: tuple(options) or None})
+    return record(desc, **{field: tuple(options) or None})
 
 
-def _check_may_shard(c: DdlContext, index: IndexDesc) -> None:
+def _check_may_shard(index: IndexDesc) -> None:
     if index.method != BTREE.name or index.operators:
         what = "an exclusion constraint" if index.operators else f'access method "{index.method}"'
         raise FeatureNotSupportedError(
             f"{what} does not support hash sharding",
             hint="Only plain btree indexes and keys can have buckets.",
         )
-    c.needs("hash-sharded indexes", version=Since.HASH_SHARDING)
 
 
 def with_storage(c: DdlContext, desc: T, storage: ast.Storage) -> T:
@@ -108,12 +104,12 @@ def with_storage(c: DdlContext, desc: T, storage: ast.Storage) -> T:
     if storage.method not in (None, "heap"):
         raise sql_error(SqlState.UNDEFINED_OBJECT, f'access method "{storage.method}" does not exist')
     if storage.method and getattr(desc, "strategy", ""):  # Other tables show their method anyway.
-        desc = record(c, desc, relam=HEAP)
-    return with_parameters(c, desc, ast.SetOptions(None, storage.options)) if storage.options else desc
+        desc = record(desc, relam=HEAP)
+    return with_parameters(desc, ast.SetOptions(None, storage.options)) if storage.options else desc
 
 
-def with_persistence(c: DdlContext, desc: T, persistence: str) -> T:
-    return record(c, desc, relpersistence="u" if persistence == "UNLOGGED" else None)
+def with_persistence(desc: T, persistence: str) -> T:
+    return record(desc, relpersistence="u" if persistence == "UNLOGGED" else None)
 
 
 def given_options(options: Sequence[ast.StorageParameter], known: frozenset[str]) -> dict[str, str]:
@@ -149,16 +145,16 @@ def with_key_options(
                 f'operator class "{element.opclass}" does not accept data type {type_}',
             )
     given = {"indcollation": collations, "indclass": classes}
-    return record(c, index, **{name: tuple(oids) for name, oids in given.items() if any(oids)})
+    return record(index, **{name: tuple(oids) for name, oids in given.items() if any(oids)})
 
 
-def with_column_storage(c: DdlContext, column: ColumnDesc, name: str, value: str) -> ColumnDesc:
+def with_column_storage(column: ColumnDesc, name: str, value: str) -> ColumnDesc:
     """Record a column's STORAGE or COMPRESSION."""
     if (name, value) == ("STORAGE", "default"):
-        return record(c, column, attstorage=None)
+        return record(column, attstorage=None)
     letter = _STORAGE_LETTERS[name].get(value)
     if letter is None:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'invalid {name.lower()} "{value}"')
     if value not in ("plain", "default") and type_facts(column.type_oid).storage == "p":
         raise FeatureNotSupportedError(f'the type of column "{column.name}" does not support {name} {value}')
-    return record(c, column, **{f"att{name.lower()}": letter})
+    return record(column, **{f"att{name.lower()}": letter})

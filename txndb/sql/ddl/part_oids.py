@@ -7,7 +7,6 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import FIRST_USER_ID, PartOid, TableDesc, TypeDesc
 from txndb.sql.catalog.oids import oid_of
 from txndb.sql.catalog.part_oids import COLLISION_DISTANCE, HasParts, check_part, parts_of
@@ -17,9 +16,8 @@ from txndb.sql.ddl.context import DdlContext
 
 async def assign_part_oids(c: DdlContext, before: Catalog) -> None:
     """Store the oids of the parts of each object whose parts have changed. Remaining parts keep theirs."""
-    can_store = c.kv.version_in_use >= Since.STABLE_OIDS
     for was, now in c.changes_since(before):
-        if not isinstance(now, HasParts) or not (can_store or now.part_oids):
+        if not isinstance(now, HasParts):
             continue
         kept = {part.key: part.id for part in now.part_oids}  # A restored object comes with new oids.
         if isinstance(was, HasParts):

@@ -6,7 +6,6 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.catalog.acl.lists import CREATE, Owned, acl_of
 from txndb.sql.catalog.descriptors import (
     INDEX_COMMENT,
@@ -58,20 +57,18 @@ async def create_schema(c: DdlContext, node: ast.CreateSchema) -> str:
     owner = find_role(c, node.role or "")
     c.acl_checker.must_be_member(owner)
     name = node.name or owner.name
-    c.needs("schemas", node.pos)
     _must_not_be_reserved(name)
     if c.catalog.schema(name, c.info.database_id) is not None or name == "information_schema":
         c.duplicate(SqlState.DUPLICATE_SCHEMA, f'schema "{name}"', node.if_not_exists)
         return "CREATE SCHEMA"
     if name == "public":
         made = c.owned(SchemaDesc(0, name), owner.id)
-        no_comment = "" if c.kv.version_in_use >= Since.PUBLIC_COMMENTS else None
         c.apply(
             [
                 replace(
                     c.database,
                     public_dropped=False,
-                    public_comment=no_comment,
+                    public_comment="",
                     public_owner_id=owner.id,
                     public_acl=acl_of(made),
                 )
@@ -231,8 +228,8 @@ async def comment(c: DdlContext, node: ast.Comment) -> str:
         case ObjectKind.INDEX:
             if (index := c.index(node.name)) is None:
                 raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{node.name}" does not exist')
-            c.apply([index[0].with_index(_comment_index(c, index[1], text))])
-        case ObjectKind.SCHEMA if node.name.name == "public" and c.kv.version_in_use >= Since.PUBLIC_COMMENTS:
+            c.apply([index[0].with_index(_comment_index(index[1], text))])
+        case ObjectKind.SCHEMA if node.name.name == "public":
             find_owned(c, node.kind, node.name)
             c.apply([replace(c.database, public_comment=text)])
         case _:
@@ -244,9 +241,9 @@ async def comment(c: DdlContext, node: ast.Comment) -> str:
     return "COMMENT"
 
 
-def _comment_index(c: DdlContext, index: IndexDesc, text: str) -> IndexDesc:
-    if index.constraint and c.kv.version_in_use >= Since.RECORDED_OPTIONS:
-        return record(c, index, **{INDEX_COMMENT: text or None})
+def _comment_index(index: IndexDesc, text: str) -> IndexDesc:
+    if index.constraint:
+        return record(index, **{INDEX_COMMENT: text or None})
     return replace(index, comment=text)
 
 

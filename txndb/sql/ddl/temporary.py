@@ -32,7 +32,6 @@ async def schema_for(c: DdlContext, name: ast.Name, persistence: str = "PERMANEN
             "cannot create temporary relation in non-temporary schema",
             position=name.pos,
         )
-    c.needs("temporary tables", name.pos)
     if not c.acl_checker.has(c.database, TEMPORARY):
         message = f'permission denied to create temporary tables in database "{c.info.database}"'
         raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, message, position=name.pos)

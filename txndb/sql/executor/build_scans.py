@@ -29,7 +29,7 @@ from txndb.sql.executor.operators.scan import (
 from txndb.sql.executor.scans.bounds import BoundsCode
 from txndb.sql.executor.scans.pushdown import ROW_BYTES_MIN, Columns, Groups, Nearest
 from txndb.sql.executor.scans.pushdown import Rows as AllRows
-from txndb.sql.executor.scans.scan_spec import ALL_PAGES, Program, can_express, make_program
+from txndb.sql.executor.scans.scan_spec import Program, all_pages, can_express, make_program
 from txndb.sql.executor.table import IndexCodec, TableCodec
 from txndb.sql.optimizer.leakproof import is_leakproof
 from txndb.sql.plan import physical as ph
@@ -231,7 +231,7 @@ class ScanBuilder:
             pages = (
                 make_program(table, index, entries.layout, pushed, self.gen(None), AllRows())
                 if pushed
-                else ALL_PAGES
+                else all_pages
             )
         keep = self._filter(entries, early) if program is None else None
         return SpanScan(

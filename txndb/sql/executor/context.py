@@ -78,9 +78,6 @@ class SessionTransaction(Protocol):
     @property
     def catalog_use(self) -> TransactionCatalog: ...
 
-    @property
-    def cluster_version(self) -> int: ...
-
 
 class TransactionCatalog(Protocol):
     """What the executor needs to know of a transaction's DDL and reference tables."""

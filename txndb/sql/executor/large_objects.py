@@ -15,7 +15,6 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind
 from txndb.primitives.datum import Datum
-from txndb.releases.versions import Since
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.acl.lists import SELECT, UPDATE, new_acl
 from txndb.sql.catalog.descriptors import FIRST_USER_ID
@@ -49,11 +48,6 @@ class LargeObjectCall:
         block = context.info.running
         if block is None:
             raise FeatureNotSupportedError("large objects cannot be used here")
-        if block.cluster_version < Since.LARGE_OBJECTS:
-            raise FeatureNotSupportedError(
-                "large objects cannot be used before all members of the cluster run this release",
-                hint="See txndb_cluster_version in /metrics.",
-            )
         self._context = context
         self._info = context.info
         self._block = block

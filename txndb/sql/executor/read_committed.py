@@ -21,7 +21,6 @@ from typing import Final, cast
 
 from txndb.errors import ConcurrentUpdateError, InternalError
 from txndb.primitives.ids import Timestamp
-from txndb.releases.versions import Since
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Rows
 from txndb.sql.executor.snapshot_isolation import require_same_keys
@@ -120,9 +119,9 @@ class StatementView:
                 await self._want(pairs, options.lock)
             yield numbers, pairs
 
-    def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
+    def can_push_down(self, start: bytes, end: bytes) -> bool:
         """Pushdown is possible in spans that the transaction has not written to."""
-        return self.snapshot.can_push_down(start, end, since)
+        return self.snapshot.can_push_down(start, end)
 
     def snapshot_of(self, start: bytes, end: bytes) -> Timestamp | None:
         return self.snapshot.snapshot_of(start, end)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from txndb.errors import FeatureNotSupportedError
-from txndb.releases.versions import Since
 from txndb.sql.functions.definition import Builtin, Function
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, REGCLASS, VOID
@@ -35,5 +34,4 @@ def members() -> Iterator[Builtin]:
             needs="session",
             volatility="v",
             is_slow=True,
-            stored_since=Since.AMCHECK,
         )

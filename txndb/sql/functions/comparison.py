@@ -11,7 +11,6 @@ from typing import Any, Final, NoReturn
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.releases.versions import Since
 from txndb.sql.functions.definition import (
     Builtin,
     Function,
@@ -138,13 +137,7 @@ def _pattern_operators() -> Iterator[Operator]:
         test = getattr(op, WORDS[symbol.strip("~")])
         yield Operator(symbol, (TEXT, TEXT), BOOL, test)
         yield Operator(symbol, (BPCHAR, BPCHAR), BOOL, _keyed(test, strip_blanks, strip_blanks))
-        yield Operator(
-            symbol,
-            (CITEXT, CITEXT),
-            BOOL,
-            _keyed(test, lower, lower),
-            stored_since=Since.CORRECTED_EXPRESSIONS,
-        )
+        yield Operator(symbol, (CITEXT, CITEXT), BOOL, _keyed(test, lower, lower))
 
 
 def _count_nulls(*values: Datum) -> int:

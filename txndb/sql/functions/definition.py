@@ -15,7 +15,6 @@ from functools import partial
 from typing import Any, Final, Literal, Self, TypeVar
 
 from txndb.primitives.datum import Datum
-from txndb.releases.versions import Since
 from txndb.sql.types.casts import find_cast
 from txndb.sql.types.core import TEXT, SqlType
 from txndb.sql.types.postgres_versions import PostgresVersion
@@ -111,8 +110,6 @@ class Builtin:
     """
     since_postgres: int = 0
     """The PostgreSQL version that introduced it, or 0 if txndb has always had it. See `added`."""
-    stored_since: int = 0
-    """The cluster version from which views, defaults and other stored definitions may use it."""
     always_yields: bool = False
     """Whether users' functions take precedence in every mode, because each mode was released without this one."""
 
@@ -133,13 +130,11 @@ B = TypeVar("B", bound=Builtin)
 
 
 def added(since_postgres: int, *builtins: B) -> tuple[B, ...]:
-    """Mark built-ins that cluster version 16 adds, and that PostgreSQL has had since the given version (at least 15).
+    """Mark built-ins that txndb gained late, and that PostgreSQL has had since the given version (at least 15).
 
     Users' functions take precedence over them, and the system catalog of an earlier PostgreSQL does not list them.
     """
-    return tuple(
-        replace(one, since_postgres=since_postgres, stored_since=Since.EXPRESSIONS_OF_18) for one in builtins
-    )
+    return tuple(replace(one, since_postgres=since_postgres) for one in builtins)
 
 
 class RevisionScope(Enum):

@@ -11,7 +11,6 @@ from typing import Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.functions import (
     amcheck,
     cubes,
@@ -146,7 +145,6 @@ class Extension:
     """
     comment: str
     members: Callable[[], Iterable[Builtin]] = tuple
-    since: int = Since.SCHEMA_OBJECTS
     trusted: bool = True
     """Whether a role that is no superuser may install it."""
     is_always_listed: bool = True
@@ -175,18 +173,16 @@ STATEMENTS: Final = Extension(
     13569,
     ("1.4", "1.5", "1.6", "1.7", "1.8", "1.9", "1.10"),
     "track planning and execution statistics of all SQL statements executed",
-    since=Since.STATISTICS,
     trusted=False,
     newer_versions=("1.11", "1.12"),
 )
-_added: Final = partial(Extension, since=Since.EXTENSION_TYPES, is_always_listed=False)
+_added: Final = partial(Extension, is_always_listed=False)
 CRON: Final = _added(
     "pg_cron",
     13580,
     ("1.6",),
     "Job scheduler for PostgreSQL",
     pg_cron.members,
-    since=Since.CRON,
     trusted=False,
     is_relocatable=False,
     dumped_relations=("job", "jobid_seq", "job_run_details", "runid_seq"),
@@ -235,7 +231,6 @@ _AVAILABLE: Final = (
         ("1.1", "1.2"),
         "data type for hierarchical tree-like structures",
         ltree.members,
-        since=Since.LTREE,
         newer_versions=("1.3",),
     ),
     _added(
@@ -244,7 +239,6 @@ _AVAILABLE: Final = (
         ("1.2", "1.3", "1.4", "1.5"),
         "data type for multidimensional cubes",
         cubes.members,
-        since=Since.SPATIAL_TYPES,
     ),
     _added(
         "earthdistance",
@@ -252,7 +246,6 @@ _AVAILABLE: Final = (
         ("1.1",),
         "calculate great-circle distances on the surface of the Earth",
         earthdistance.members,
-        since=Since.SPATIAL_TYPES,
         trusted=False,
         requires=("cube",),
         domains=(earthdistance.DOMAIN,),
@@ -264,7 +257,6 @@ _AVAILABLE: Final = (
         ("1.0", "1.1", "1.2", "1.3"),
         "functions for verifying relation integrity",
         amcheck.members,
-        since=Since.AMCHECK,
         trusted=False,
         newer_versions=("1.4", "1.5"),
     ),
@@ -274,7 +266,6 @@ _AVAILABLE: Final = (
         ("1.0",),
         "functions that manipulate whole tables, including crosstab",
         tablefunc.members,
-        since=Since.TABLEFUNC,
     ),
     _added("unaccent", 13572, ("1.1",), "text search dictionary that removes accents", unaccent.members),
     _added(

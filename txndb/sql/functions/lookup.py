@@ -58,7 +58,7 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.ordering import elements, sort_key
 from txndb.sql.types.representations import ValueKind
-from txndb.sql.types.safeguards import EXPRESSION_GATES, YIELDING_EXTENSIONS, YIELDING_TYPES
+from txndb.sql.types.safeguards import YIELDING_EXTENSIONS, YIELDING_TYPES
 
 B = TypeVar("B", bound=Builtin)
 F = TypeVar("F", bound=Function)
@@ -204,11 +204,10 @@ def _resolve_function(name: str, actual: Types, ranges: Ranges) -> Function:
 
 
 def _named_after_type(cast: Function) -> Function:
-    """Give a cast that is written as a call, such as `xml(x)`, the version gate and the precedence of its type."""
+    """Give a cast that is written as a call, such as `xml(x)`, the precedence of its type."""
     precedence = DEFINITIONS[cast.result.oid].precedence
     return replace(
         cast,
-        stored_since=max(cast.stored_since, EXPRESSION_GATES.get(cast.result.oid, 0)),
         since_postgres=15 if precedence is Precedence.BY_MODE else cast.since_postgres,
         always_yields=precedence is Precedence.USERS,
     )

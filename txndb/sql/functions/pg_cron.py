@@ -6,7 +6,6 @@ from collections.abc import Iterator
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.functions.definition import Builtin, Function
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import OID, TEXT, TIMESTAMPTZ
@@ -31,7 +30,6 @@ def members() -> Iterator[Builtin]:
         (TEXT, TIMESTAMPTZ),
         TIMESTAMPTZ,
         _next_run,
-        stored_since=Since.CRON,
         always_yields=True,
     )
     yield Function(
@@ -41,6 +39,5 @@ def members() -> Iterator[Builtin]:
         _calling_role,
         needs="session",
         volatility="v",
-        stored_since=Since.CRON,
         always_yields=True,
     )

@@ -48,7 +48,7 @@ from txndb.sql.functions.definition import (
     added,
 )
 from txndb.sql.types.core import ANY, type_extension
-from txndb.sql.types.safeguards import EXPRESSION_GATES, USERS_FIRST
+from txndb.sql.types.safeguards import USERS_FIRST
 
 B = TypeVar("B", bound=Builtin)
 
@@ -111,18 +111,9 @@ def overloads_of(declared: B) -> Iterator[B]:
         yield overload_for(declared, name, arg_count)
 
 
-def _with_safeguards(declared: B) -> B:
-    """Give a built-in the version gate and the precedence of the types in its signature.
-
-    A comparison operator needs no gate, because it is chosen only for an operand that has passed the gate of its type.
-    With a gate, it would not be pushed down.
-    """
-    if isinstance(declared, Operator) and declared.name in comparison.WORDS:
-        return declared
+def _with_precedence(declared: B) -> B:
+    """Give a built-in the precedence of the types in its signature."""
     oids = (*declared.args, (declared.variadic or declared.result).oid, declared.result.oid)
-    since = max([EXPRESSION_GATES.get(oid, 0) for oid in oids])
-    if since > declared.stored_since:
-        declared = replace(declared, stored_since=since)
     return declared if USERS_FIRST.isdisjoint(oids) else replace(declared, always_yields=True)
 
 
@@ -137,7 +128,7 @@ def _by_name(kind: type[B]) -> dict[str, list[B]]:
         if declared.args and not declared.extension and (extension := type_extension(declared.args[0])):
             declared = replace(declared, extension=extension)
         assert isinstance(declared, kind)
-        for overload in overloads_of(_with_safeguards(declared)):
+        for overload in overloads_of(_with_precedence(declared)):
             table.setdefault(overload.name, []).append(overload)
     return table
 

@@ -14,7 +14,6 @@ from typing import NoReturn
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.releases.versions import Since
 from txndb.sql.functions.definition import Builtin, SetFunction
 from txndb.sql.large_values import PART_BYTES, Progress, pause
 from txndb.sql.types.context import EvalContext
@@ -122,7 +121,7 @@ def _without_columns(*_args: Datum) -> NoReturn:
 
 
 def members() -> Iterator[Builtin]:
-    function = partial(SetFunction, needs="session", runs_queries=True, stored_since=Since.TABLEFUNC)
+    function = partial(SetFunction, needs="session", runs_queries=True)
     for arguments in ((TEXT,), (TEXT, INT4), (TEXT, TEXT)):
         yield function("crosstab", arguments, RECORD, _without_columns)
     for count in (2, 3, 4):

@@ -6,17 +6,11 @@ from typing import Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.functions.definition import Builtin, Function
 from txndb.sql.types.core import TRIGGER
 
 SUPPRESS_UPDATES: Final = "suppress_redundant_updates_trigger"
-TRIGGER_FUNCTIONS: Final = {
-    "tsvector_update_trigger": Since.BUILT_IN_TRIGGERS,
-    "tsvector_update_trigger_column": Since.BUILT_IN_TRIGGERS,
-    SUPPRESS_UPDATES: Since.REDUNDANT_UPDATES_TRIGGER,
-}
-"""The cluster version from which a trigger may call each."""
+TRIGGER_FUNCTIONS: Final = ("tsvector_update_trigger", "tsvector_update_trigger_column", SUPPRESS_UPDATES)
 
 
 def _outside_trigger() -> None:

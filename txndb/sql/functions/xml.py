@@ -10,7 +10,6 @@ from typing import Final
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.releases.versions import Since
 from txndb.sql.functions.definition import Builtin, Function
 from txndb.sql.large_values import Progress, paced
 from txndb.sql.types.core import BOOL, INT4, TEXT, TEXT_ARRAY, XML, array_of
@@ -60,7 +59,7 @@ def _serialize(value: str, is_document: bool, length_max: int = 0) -> str:
     return value
 
 
-_function: Final = partial(Function, since_postgres=15, stored_since=Since.XML, always_yields=True)
+_function: Final = partial(Function, since_postgres=15, always_yields=True)
 _is_document: Final = partial(is_well_formed, is_document=True)
 BUILTINS: Final[tuple[Builtin, ...]] = (
     _function("xpath", (TEXT, XML, TEXT_ARRAY), array_of(XML), _xpath, optional=1),

@@ -101,7 +101,7 @@ class SlotFunctions:
             block.forbid_yield()
             return await work(block.txn)
 
-        slots.check_may_use_slots(self._kv, context)
+        slots.check_may_use_slots(context)
         return wait(run())
 
     def _create(

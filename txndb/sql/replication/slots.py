@@ -8,10 +8,9 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, best_effort, sql_error
+from txndb.errors import best_effort, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import Timestamp
-from txndb.releases.versions import Since
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp
 from txndb.sql.catalog.activity import SlotUse
 from txndb.sql.catalog.slots import Slot, delete_slot, lock_inactive_slot, put_slot, read_slot, read_slots
@@ -47,13 +46,11 @@ def may_replicate(context: CatalogContext) -> bool:
     return context.info.acl_checker(context.catalog).has_attribute("replication")
 
 
-def check_may_use_slots(kv: KV, context: CatalogContext) -> None:
+def check_may_use_slots(context: CatalogContext) -> None:
     if not may_replicate(context):
         raise sql_error(
             SqlState.INSUFFICIENT_PRIVILEGE, "must be superuser or replication role to use replication slots"
         )
-    if kv.version_in_use < Since.LOGICAL_REPLICATION:
-        raise FeatureNotSupportedError("replication slots cannot be used before all members run this release")
 
 
 def _check_name(name: str) -> None:

@@ -14,7 +14,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind
 from txndb.memory.holdings import Holdings
 from txndb.primitives.datum import Datum
-from txndb.releases.versions import RELEASE, Since
+from txndb.releases.versions import RELEASE
 from txndb.resources.scheduler import Flow
 from txndb.sql.binder.scalar.coerce import coerce
 from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows
@@ -118,11 +118,8 @@ class SessionContext:
         self.apply_settings()
 
     def adopt_semantics(self) -> None:
-        """Let functions follow the session's mode, as soon as all nodes can compute their revised results."""
-        if self.services.kv.version_in_use >= Since.REVISED_FUNCTIONS:
-            self.env.use_semantics(Semantics(self.info.postgres.major))
-        else:
-            self.env.use_semantics(Semantics(is_upgraded=False))
+        """Let functions follow the session's mode."""
+        self.env.use_semantics(Semantics(self.info.postgres.major))
 
     def result_account(self) -> LastingAccount:
         """Return an account for rows that a cursor, a portal or a function holds."""
@@ -139,9 +136,6 @@ class SessionContext:
 
         DDL on the objects looked up then conflicts with the transaction (rule D9).
         """
-        semantics = self.env.semantics
-        if not (semantics.is_upgraded or semantics.is_stored):
-            self.adopt_semantics()
         lease = block.catalog_use.lease
         tracking = self._tracking_catalog
         read_set = lease.noted if lease is not None else None

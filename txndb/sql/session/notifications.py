@@ -22,15 +22,13 @@ from collections.abc import Callable, Iterable, Iterator
 from sys import getsizeof
 from typing import Final, Literal, NamedTuple, Protocol, cast
 
-from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
+from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind
 from txndb.memory.holdings import Charge, Holdings
-from txndb.releases.versions import Since
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.types.core import TEXT, VOID
-from txndb.txn.api import KV
 
 PAYLOAD_BYTES_MAX: Final = 7_999
 CHANNEL_BYTES_MAX: Final = 63
@@ -67,21 +65,12 @@ class Listener(Protocol):
 class Notifications:
     """The listeners on one node."""
 
-    def __init__(self, kv: KV) -> None:
-        self._kv = kv
+    def __init__(self) -> None:
         self._listeners: dict[tuple[int, str], dict[Listener, None]] = {}
         self.broadcast: Callable[[int, list[Notification]], None] = lambda database_id, notifications: None
         """Sends notifications to the other nodes."""
         self._unsent: deque[tuple[int, Iterator[Notification], Charge | None]] = deque()
         """The database and the remaining notifications of each commit that is still being sent, and their memory."""
-
-    def check_cluster_version(self, command: str) -> None:
-        """Raise 0A000 while any node runs a release that does not forward notifications."""
-        if self._kv.version_in_use < Since.NOTIFY:
-            raise FeatureNotSupportedError(
-                f"{command} cannot be used before all members of the cluster run this release",
-                hint="See txndb_cluster_version in /metrics.",
-            )
 
     def begin(self, database_id: int, channel: str, listener: Listener) -> None:
         """Start listening on a channel."""
@@ -199,8 +188,6 @@ class Inbox:
 
     def queue_action(self, action: PendingAction, block: HasPendingNotifies | None) -> None:
         """Queue LISTEN, UNLISTEN or NOTIFY in a transaction, or apply it at once outside one."""
-        if action[0] != "unlisten":
-            self._notifications.check_cluster_version(action[0].upper())
         if block is None:
             immediate = PendingNotifies(self)
             immediate.add(action)

@@ -16,12 +16,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from txndb.errors import FeatureNotSupportedError, OutcomeUnknownError, RetryError, sql_error
+from txndb.errors import OutcomeUnknownError, RetryError, sql_error
 from txndb.errors.retry_causes import RetryCause
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
-from txndb.releases.versions import Since
 from txndb.sql.backup.protected_timestamps import protect_until
 from txndb.sql.binder.scalar.row_keys import revealed_positions, row_key_name
 from txndb.sql.bridge import wait, yield_point
@@ -95,10 +94,6 @@ def partitions_function(services: SqlServices) -> CatalogFunction:
 
 def _call(services: SqlServices, caller: CatalogContext, tables: Datum, *hold: Interval | None) -> list[Row]:
     kv = services.kv
-    if kv.version_in_use < Since.SNAPSHOT_PARTITIONS:
-        raise FeatureNotSupportedError(
-            f"{FUNCTION_NAME}() cannot be used before all members run this release"
-        )
     oids = _table_oids(caller, tables)
     hold_us = _checked_hold_us(kv, *hold)
     return wait(_partition_rows(services, caller, oids, hold_us))

@@ -96,7 +96,7 @@ class Refresher:
         self._scheduler = scheduler
         self._scans = scans
         self._scans_kept = 0
-        self._running = self._was_shared = self._has_started = False
+        self._running = self._has_started = False
         self._retry_us = self._catalog_version = 0
         self._credit_us = float(CREDIT_US_MAX)
         self._credited_us = monotonic_us()
@@ -115,8 +115,6 @@ class Refresher:
         now_us = self._now_us()
         if self._running or now_us < self._retry_us:
             return
-        if self._service.is_shared != self._was_shared:
-            self.is_behind = self._was_shared = True
         self._credit_us = min(CREDIT_US_MAX, self._credit_us + SHARE * (now_us - self._credited_us))
         foreground_us = self._scheduler.foreground_us()
         self._is_node_busy = foreground_us - self._foreground_us > BUSY_SHARE * (now_us - self._credited_us)
@@ -125,13 +123,7 @@ class Refresher:
         to_store = [table_id for table_id in self._cache.pending if self._is_worth_storing(table_id, now_us)]
         self._cache.to_examine.update(dict.fromkeys(self._maybe_due(now_us)))
         has_work = self._cache.to_examine and self._credit_us > 0
-        if (
-            has_work
-            or self._has_many_scan_counts
-            or to_store
-            or self._cache.storing
-            or (self.is_behind and self._was_shared)
-        ):
+        if has_work or self._has_many_scan_counts or to_store or self._cache.storing or self.is_behind:
             self._running = True
             self._host.spawn(self._run(to_store), "statistics")
 

@@ -12,7 +12,6 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import DiskFullError
-from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.inheritance import storage_tables_of
 from txndb.sql.catalog.leases import CatalogLeases
@@ -62,11 +61,6 @@ class StatisticsService:
         self._sequence = 0
         """The sequence number of the last stored change to statistics that this node's cache has loaded."""
         self._lock = asyncio.Lock()
-
-    @property
-    def is_shared(self) -> bool:
-        """Whether the cluster version allows storing statistics. If not, each node has only its own, in memory."""
-        return self._kv.version_in_use >= Since.STATISTICS
 
     async def reading(self) -> Reading:
         """Return a fresh snapshot. It holds no catalog lease, so that no DDL waits for its reader."""
@@ -189,7 +183,7 @@ class StatisticsService:
             if not isinstance(table, TableDesc):
                 if cache.summaries.get(table_id, NO_SUMMARY).sequence:
                     shared[table_id] = []
-            elif events and self.is_shared and not catalog.is_temporary(table):
+            elif events and not catalog.is_temporary(table):
                 events[:] = [_with_current_targets(catalog, table, event) for event in events]
                 shared[table_id] = events
         if shared:
@@ -210,9 +204,8 @@ class StatisticsService:
 
     async def catch_up(self) -> None:
         """Load the statistics that were stored since the last call into this node's cache."""
-        if self.is_shared:
-            async with self._lock:
-                await self._catch_up()
+        async with self._lock:
+            await self._catch_up()
 
     async def _catch_up(self) -> None:
         cache = self.cache

@@ -1,4 +1,4 @@
-"""Table statistics as stored in the cluster, from cluster version 6 on. Only this module reads or writes their keys.
+"""Table statistics as stored in the cluster. Only this module reads or writes their keys.
 
 Each table has a summary (its size and counters) and column distributions. There is also a log with one entry per table.
 Every change takes the next sequence number and moves the table's log entry to that number. So one scan from the last

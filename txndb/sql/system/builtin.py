@@ -34,7 +34,7 @@ from txndb.sql.catalog.part_oids import label_part
 from txndb.sql.catalog.range_types import range_types
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES, REFERENCE_TABLESPACE, reference_tables
-from txndb.sql.functions.definition import Builtin, CatalogFunction, Operator
+from txndb.sql.functions.definition import NOT_IN_POSTGRES, Builtin, CatalogFunction, Operator
 from txndb.sql.functions.registry import AGGREGATES, FUNCTIONS, OPERATORS, SET_FUNCTIONS, WINDOW_FUNCTIONS
 from txndb.sql.parse.keywords import words
 from txndb.sql.system.extensions import member_namespace
@@ -223,8 +223,8 @@ class Function(msgspec.Struct, frozen=True):
 
 
 def listed_since(builtin: Builtin) -> int:
-    """Return the `listed_since` of a built-in. The functions that earlier releases listed stay in every catalog."""
-    return builtin.since_postgres if builtin.stored_since and builtin.since_postgres > 15 else 0
+    """Return the `listed_since` of a built-in."""
+    return builtin.since_postgres if 15 < builtin.since_postgres < NOT_IN_POSTGRES else 0
 
 
 def described(function: CatalogFunction) -> Function:

@@ -65,7 +65,7 @@ class Cast(msgspec.Struct, frozen=True):
     needs: str | None = None
     volatility: Literal["i", "s"] = "i"
     since_postgres: int = 0
-    """The PostgreSQL version that introduced the cast, if that is later than 15. Older nodes do not know it."""
+    """The PostgreSQL version that introduced the cast, if that is later than 15."""
 
 
 def int2_of(value: int) -> int:

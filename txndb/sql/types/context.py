@@ -83,8 +83,6 @@ class Semantics(NamedTuple):
     major: int = POSTGRES_15.major
     is_stored: bool = False
     """Whether the running code counts as a stored definition. `major` is then the database's, not the session's."""
-    is_upgraded: bool = True
-    """Whether the cluster version has reached `Since.REVISED_FUNCTIONS`."""
 
     @property
     def postgres(self) -> PostgresVersion:
@@ -98,10 +96,6 @@ class Semantics(NamedTuple):
         them.
         """
         return self.is_stored and self.postgres is POSTGRES_15
-
-    @property
-    def reads_infinite_intervals(self) -> bool:
-        return self.is_upgraded and not self.keeps_older_input
 
 
 ScanTarget = tuple[int, int]
@@ -187,7 +181,7 @@ def call_as_stored(major: int, fn: Callable[..., Datum], ctx: EvalContext, *args
         return fn(ctx, *args)
     if ctx is DEFAULT_CONTEXT:
         ctx = EvalContext()
-    ctx.use_semantics(Semantics(major, is_stored=True, is_upgraded=outer.is_upgraded))
+    ctx.use_semantics(Semantics(major, is_stored=True))
     try:
         return fn(ctx, *args)
     finally:

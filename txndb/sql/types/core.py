@@ -8,7 +8,7 @@ Invariants:
    from 2000-01-01 and are of kind int. Their infinities are the extreme int32 and int64 values, respectively.
 3. OIDs, categories, preferred types and typmod encodings are those of PostgreSQL 15's catalog (pg_type.dat).
 
-Input and output, operators, keys, pg_type and the version gates (`safeguards`) are all derived from the definitions.
+Input and output, operators, keys, pg_type and the tables of `safeguards` are all derived from the definitions.
 Casts are declared in `casts`.
 """
 
@@ -26,7 +26,6 @@ from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.releases.versions import Since
 from txndb.sql.types import cubes, embeddings, hstore, ltree, points, typmods, xmltext
 from txndb.sql.types import representations as values
 from txndb.sql.types.collations import Collation
@@ -123,14 +122,6 @@ class Safeguard(Flag):
     What a release has accepted must keep working, so older types are exempt from some. A new type is exempt from none.
     """
 
-    QUERY_COLUMN_GATE = auto()
-    """The columns of a view or of CREATE TABLE AS wait for the type's cluster version, as declared columns do."""
-    EXPRESSION_GATE = auto()
-    """Before that version, a stored expression cannot name the type, or call a built-in that takes or returns it."""
-    OBJECT_GATE = auto()
-    """Before that version, no routine, aggregate or user-defined type can be declared with the type."""
-    NO_PUSHDOWN = auto()
-    """Leaseholders compute with the type only where a stored column proves that they know it."""
     NO_AMBIGUITY = auto()
     """The type's functions and operators do not make a call ambiguous that is valid without them."""
     ORDERED_KEYS = auto()
@@ -185,8 +176,6 @@ class TypeDefinition(msgspec.Struct, frozen=True):
     """Whether min() and max() take it."""
     has_many_parts: bool = False
     """Whether a value may have millions of parts, so that functions on it call `yield_point`."""
-    since: int = 0
-    """The cluster version from which all nodes know the type. All its version gates are derived from this."""
     storable: bool = True
     """Whether a column may have this type."""
     exempt_from: Safeguard = Safeguard(0)
@@ -205,7 +194,6 @@ _BY_OID: Final[dict[int, SqlType]] = {}
 
 
 def _register(one: TypeDefinition) -> SqlType:
-    assert one.since, f"type {one.name} needs a cluster version"
     DEFINITIONS[one.oid] = one
     if one.array and not one.element:
         _BY_OID[one.array] = SqlType(
@@ -224,27 +212,14 @@ def _registering(make: Callable[P, TypeDefinition]) -> Callable[P, SqlType]:
 
 
 _define: Final = _registering(TypeDefinition)
-_older: Final = partial(
-    _define,
-    since=Since.SCHEMA_OBJECTS,
-    exempt_from=~Safeguard.QUERY_COLUMN_GATE,
-    precedence=Precedence.BUILT_IN,
-)
-"""Defines a type that was released with a gate on its columns and no other safeguard."""
-_basic: Final = partial(_older, since=1)
-_ranked: Final = partial(_basic, extremes=True)
-"""`_basic` and `_ranked` define types that every cluster version can store. `_ranked` adds min() and max()."""
-_internal: Final = partial(_basic, comparisons=False, storable=False)
-_of_catalog: Final = partial(_older, since=Since.CATALOG_TYPE_COLUMNS, exempt_from=~Safeguard(0))
-"""Defines a type that the columns of a query could have before a declared column could."""
-_of_extension: Final = partial(
-    _older, exempt_from=~(Safeguard.QUERY_COLUMN_GATE | Safeguard.NO_PUSHDOWN | Safeguard.NO_AMBIGUITY)
-)
+_older: Final = partial(_define, exempt_from=~Safeguard(0), precedence=Precedence.BUILT_IN)
+"""Defines a type that was released without any safeguard."""
+_ranked: Final = partial(_older, extremes=True)
+"""Defines such a type with min() and max()."""
+_internal: Final = partial(_older, comparisons=False, storable=False)
+_of_extension: Final = partial(_older, exempt_from=~Safeguard.NO_AMBIGUITY)
 _spatial: Final = partial(
-    _define,
-    since=Since.SPATIAL_TYPES,
-    exempt_from=Safeguard.OBJECT_GATE | Safeguard.ORDERED_ARRAY_KEYS | Safeguard.NO_COMPARISON,
-    precedence=Precedence.BY_MODE,
+    _define, exempt_from=Safeguard.ORDERED_ARRAY_KEYS | Safeguard.NO_COMPARISON, precedence=Precedence.BY_MODE
 )
 
 
@@ -257,7 +232,7 @@ def _pseudo(
 
 def _reg(oid: int, array: int, name: str) -> SqlType:
     """Define a type whose values are oids, and whose text form is a name in the catalog."""
-    return _of_catalog(oid, array, name, "N", Representation(ValueKind.INT, 4), comparisons=False)
+    return _older(oid, array, name, "N", Representation(ValueKind.INT, 4), comparisons=False)
 
 
 RANGE_ELEMENTS: Final[dict[int, int]] = {}
@@ -280,9 +255,9 @@ def _range(oid: int, prefix: str, element: SqlType, multirange: int, multirange_
 _CHAR_OID: Final = 18
 _RAW_SUBSCRIPTS: Final = "raw_array_subscript_handler"
 
-BOOL: Final = _basic(16, 1000, "bool", "B", values.BOOL, "boolean", preferred=True)
-BYTEA: Final = _basic(17, 1001, "bytea", "U", values.BYTEA)
-UUID: Final = _basic(2950, 2951, "uuid", "U", values.UUID, align="c")
+BOOL: Final = _older(16, 1000, "bool", "B", values.BOOL, "boolean", preferred=True)
+BYTEA: Final = _older(17, 1001, "bytea", "U", values.BYTEA)
+UUID: Final = _older(2950, 2951, "uuid", "U", values.UUID, align="c")
 
 INT2: Final = _ranked(21, 1005, "int2", "N", values.INT2, "smallint")
 INT4: Final = _ranked(23, 1007, "int4", "N", values.INT4, "integer")
@@ -299,12 +274,12 @@ NUMERIC: Final = _ranked(
 )
 MONEY: Final = _older(790, 791, "money", "N", values.MONEY, extremes=True)
 
-TEXT: Final = _basic(25, 1009, "text", "S", values.TEXT, preferred=True, extremes=True)
-BPCHAR: Final = _basic(1042, 1014, "bpchar", "S", values.BPCHAR, "character", typmods.BPCHAR, extremes=True)
-VARCHAR: Final = _basic(
+TEXT: Final = _older(25, 1009, "text", "S", values.TEXT, preferred=True, extremes=True)
+BPCHAR: Final = _older(1042, 1014, "bpchar", "S", values.BPCHAR, "character", typmods.BPCHAR, extremes=True)
+VARCHAR: Final = _older(
     1043, 1015, "varchar", "S", values.TEXT, "character varying", typmods.VARCHAR, comparisons=False
 )
-NAME: Final = _basic(
+NAME: Final = _older(
     19,
     1003,
     "name",
@@ -314,12 +289,12 @@ NAME: Final = _basic(
     subscript_handler=_RAW_SUBSCRIPTS,
     subscript_element=_CHAR_OID,
 )
-CHAR_INTERNAL: Final = _of_catalog(_CHAR_OID, 1002, "char", "Z", values.CHAR, '"char"')
+CHAR_INTERNAL: Final = _older(_CHAR_OID, 1002, "char", "Z", values.CHAR, '"char"')
 CITEXT: Final = _older(13900, 13901, "citext", "S", values.CITEXT, extremes=True, extension="citext")
 BIT: Final = _older(1560, 1561, "bit", "V", values.BITS, "", typmods.BIT)
 VARBIT: Final = _older(1562, 1563, "varbit", "V", values.BITS, "bit varying", typmods.VARBIT, preferred=True)
 
-DATE: Final = _basic(1082, 1182, "date", "D", values.DATE, extremes=True)
+DATE: Final = _older(1082, 1182, "date", "D", values.DATE, extremes=True)
 TIME: Final = _older(
     1083, 1183, "time", "D", values.TIME, "time without time zone", typmods.TIME, extremes=True
 )
@@ -360,17 +335,15 @@ MACADDR: Final = _older(829, 1040, "macaddr", "U", values.MACADDR)
 MACADDR8: Final = _older(774, 775, "macaddr8", "U", values.MACADDR8, align="i")
 
 
-def _vector(oid: int, name: str, since: int, preferred: bool = False) -> SqlType:
+def _vector(oid: int, name: str, preferred: bool = False) -> SqlType:
     values = embeddings.values_of(name)
     modifier = embeddings.modifier_of(name)
-    return _of_extension(
-        oid, oid + 1, name, "U", values, "", modifier, preferred, since=since, extension="vector"
-    )
+    return _of_extension(oid, oid + 1, name, "U", values, "", modifier, preferred, extension="vector")
 
 
-VECTOR: Final = _vector(13902, "vector", Since.EXTENSION_TYPES, preferred=True)
+VECTOR: Final = _vector(13902, "vector", preferred=True)
 """`vector` is a preferred type, so that an untyped call such as `l2_normalize('[3,4]')` is not ambiguous."""
-HALFVEC: Final = _vector(13906, "halfvec", Since.HALF_VECTORS)
+HALFVEC: Final = _vector(13906, "halfvec")
 HSTORE: Final = _of_extension(
     13904,
     13905,
@@ -378,10 +351,9 @@ HSTORE: Final = _of_extension(
     "U",
     hstore.VALUES,
     has_many_parts=True,
-    since=Since.EXTENSION_TYPES,
     extension="hstore",
 )
-_of_ltree: Final = partial(_of_extension, since=Since.LTREE, extension="ltree")
+_of_ltree: Final = partial(_of_extension, extension="ltree")
 _ltree_query: Final = partial(_of_ltree, ordered=False, comparisons=False, has_many_parts=True)
 LTREE: Final = _of_ltree(13908, 13909, "ltree", "U", ltree.PATHS)
 LQUERY: Final = _ltree_query(13910, 13911, "lquery", "U", ltree.PATTERNS)
@@ -399,7 +371,7 @@ POINT: Final = _spatial(
     subscript_handler=_RAW_SUBSCRIPTS,
     subscript_element=FLOAT8.oid,
 )
-XML: Final = _define(142, 143, "xml", "U", xmltext.VALUES, ordered=False, comparisons=False, since=Since.XML)
+XML: Final = _define(142, 143, "xml", "U", xmltext.VALUES, ordered=False, comparisons=False)
 
 INT4RANGE: Final = _range(3904, "int4", INT4, 4451, 6150)
 NUMRANGE: Final = _range(3906, "num", NUMERIC, 4532, 6151)
@@ -425,13 +397,10 @@ REGCONFIG: Final = _older(
     "N",
     Representation(ValueKind.INT, 4),
     comparisons=False,
-    since=Since.BUILT_IN_TRIGGERS,
 )
 
-TID: Final = _older(27, 1010, "tid", "U", values.TID, extremes=True, since=Since.TID_COLUMNS, align="s")
-PG_LSN: Final = _older(
-    3220, 3221, "pg_lsn", "U", values.PG_LSN, extremes=True, since=Since.LOGICAL_REPLICATION
-)
+TID: Final = _older(27, 1010, "tid", "U", values.TID, extremes=True, align="s")
+PG_LSN: Final = _older(3220, 3221, "pg_lsn", "U", values.PG_LSN, extremes=True)
 XID: Final = _internal(28, 1011, "xid", "U", values.XID)
 INT2VECTOR: Final = _internal(
     22, 1006, "int2vector", "A", Representation(ValueKind.ARRAY), element=INT2.oid, storage="p"

@@ -1,8 +1,8 @@
 """The index access methods, such as btree and gin. Descriptors store their names.
 
-Each method has one record. Its version gate, its row in pg_am, the answers of pg_indexam_has_property and the similar
-functions, and the clauses that DDL accepts for it are all derived from that record. The types that a method can index
-are listed in `operator_classes`, and its WITH parameters in `catalog/storage_parameters.tables`.
+Each method has one record. Its row in pg_am, the answers of pg_indexam_has_property and the similar functions, and the
+clauses that DDL accepts for it are all derived from that record. The types that a method can index are listed in
+`operator_classes`, and its WITH parameters in `catalog/storage_parameters.tables`.
 """
 
 from __future__ import annotations
@@ -11,8 +11,6 @@ from enum import Enum, auto
 from typing import Final
 
 import msgspec
-
-from txndb.releases.versions import Since
 
 
 class Storage(Enum):
@@ -36,10 +34,6 @@ class IndexMethod(msgspec.Struct, frozen=True):
     name: str
     oid: int
     storage: Storage
-    since: int
-    """The cluster version from which an index may use the method, or 0 if every version has it."""
-    exclusion_since: int | None = None
-    """The version from which an exclusion constraint may use it, if a release has accepted that before `since`."""
     extension: str = ""
 
     # DDL refuses what these do not allow.
@@ -66,7 +60,6 @@ BTREE: Final = IndexMethod(
     "btree",
     oid=403,
     storage=Storage.ORDERED,
-    since=0,
     can_order=True,
     can_unique=True,
     can_multi_col=True,
@@ -84,7 +77,6 @@ HASH: Final = IndexMethod(
     "hash",
     oid=405,
     storage=Storage.ORDERED,
-    since=Since.SCHEMA_OBJECTS,
     can_exclude=True,
     index_scan=True,
     bitmap_scan=True,
@@ -94,8 +86,6 @@ GIST: Final = IndexMethod(
     "gist",
     oid=783,
     storage=Storage.INVERTED,
-    since=Since.INDEX_METHODS,
-    exclusion_since=Since.SCHEMA_OBJECTS,
     can_multi_col=True,
     can_exclude=True,
     can_include=True,
@@ -108,7 +98,6 @@ GIN: Final = IndexMethod(
     "gin",
     oid=2742,
     storage=Storage.INVERTED,
-    since=Since.SCHEMA_OBJECTS,
     can_multi_col=True,
     bitmap_scan=True,
 )
@@ -116,7 +105,6 @@ BRIN: Final = IndexMethod(
     "brin",
     oid=3580,
     storage=Storage.ORDERED,
-    since=Since.SCHEMA_OBJECTS,
     can_multi_col=True,
     bitmap_scan=True,
     search_nulls=True,
@@ -125,7 +113,6 @@ HNSW: Final = IndexMethod(
     "hnsw",
     oid=14208,
     storage=Storage.VECTORS,
-    since=Since.INDEX_METHODS,
     extension="vector",
     index_scan=True,
     distance_orderable=True,
@@ -134,7 +121,6 @@ IVFFLAT: Final = IndexMethod(
     "ivfflat",
     oid=14209,
     storage=Storage.VECTORS,
-    since=Since.INDEX_METHODS,
     extension="vector",
     index_scan=True,
     distance_orderable=True,

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from txndb.releases.versions import Since
 from txndb.sql.types import core as t
 from txndb.sql.types.core import SqlType
 from txndb.sql.types.embeddings import DISTANCES
@@ -25,7 +24,6 @@ class OperatorClass(NamedTuple):
     """The operators that such an index can answer, in conditions of the form `column operator value`."""
     is_default: bool = True
     extension: str = ""
-    since: int = Since.INDEX_METHODS
 
     @property
     def needs_order(self) -> bool:
@@ -65,24 +63,20 @@ _SCALARS: Final = (
 
 def _all() -> Iterator[OperatorClass]:
     make = OperatorClass
-    old = Since.SCHEMA_OBJECTS
-    yield make(10064, GIN, "array_ops", t.ANYARRAY.oid, "array", ("@>", "&&"), since=old)
-    yield make(10090, GIN, "jsonb_ops", t.JSONB.oid, "jsonb", _KEYS, since=old)
-    yield make(10091, GIN, "jsonb_path_ops", t.JSONB.oid, "jsonb paths", ("@>",), False, since=old)
-    yield make(10073, GIN, "tsvector_ops", t.TSVECTOR.oid, "lexemes", ("@@",), since=old)
-    yield make(14200, GIN, "gin_trgm_ops", t.TEXT.oid, "trigrams", _LIKE, False, "pg_trgm", old)
+    yield make(10064, GIN, "array_ops", t.ANYARRAY.oid, "array", ("@>", "&&"))
+    yield make(10090, GIN, "jsonb_ops", t.JSONB.oid, "jsonb", _KEYS)
+    yield make(10091, GIN, "jsonb_path_ops", t.JSONB.oid, "jsonb paths", ("@>",), False)
+    yield make(10073, GIN, "tsvector_ops", t.TSVECTOR.oid, "lexemes", ("@@",))
+    yield make(14200, GIN, "gin_trgm_ops", t.TEXT.oid, "trigrams", _LIKE, False, "pg_trgm")
     yield make(14201, GIST, "gist_trgm_ops", t.TEXT.oid, "trigrams", _LIKE, False, "pg_trgm")
     yield make(10072, GIST, "tsvector_ops", t.TSVECTOR.oid, "lexemes", ("@@",))
     yield make(10078, GIST, "range_ops", 3831, "range", _OVERLAPS)
     yield make(10082, GIST, "multirange_ops", 4537, "range", _OVERLAPS)
     yield make(10017, GIST, "inet_ops", t.INET.oid, "scalar", ("=",), False)
-    spatial = Since.SPATIAL_TYPES
-    yield make(10061, GIST, "point_ops", t.POINT.oid, "point", ("~=", "<<", ">>", "?|"), since=spatial)
-    yield make(
-        14205, GIST, "gist_cube_ops", t.CUBE.oid, "cube", ("&&", "@>", "<@", "="), True, "cube", spatial
-    )
+    yield make(10061, GIST, "point_ops", t.POINT.oid, "point", ("~=", "<<", ">>", "?|"))
+    yield make(14205, GIST, "gist_cube_ops", t.CUBE.oid, "cube", ("&&", "@>", "<@", "="), True, "cube")
     paths = ("<@", "@>", "=", "~")
-    yield make(14204, GIST, "gist_ltree_ops", t.LTREE.oid, "ltree", paths, True, "ltree", Since.LTREE)
+    yield make(14204, GIST, "gist_ltree_ops", t.LTREE.oid, "ltree", paths, True, "ltree")
     for at, (method, prefix) in enumerate(((GIN, ""), (GIST, "gist_"))):
         yield make(
             14202 + at, method, f"{method.name}_hstore_ops", t.HSTORE.oid, "hstore", _KEYS, True, "hstore"
@@ -96,8 +90,7 @@ def _all() -> Iterator[OperatorClass]:
             is_default = method is IVFFLAT and metric == "l2"
             yield make(oid, method, name, t.VECTOR.oid, "vector", (symbol,), is_default, "vector")
             name = f"halfvec_{metric}_ops"
-            since = Since.HALF_VECTORS
-            yield make(oid + 4, method, name, t.HALFVEC.oid, "vector", (symbol,), False, "vector", since)
+            yield make(oid + 4, method, name, t.HALFVEC.oid, "vector", (symbol,), False, "vector")
 
 
 CLASSES: Final = {(one.method.name, one.name): one for one in _all()}

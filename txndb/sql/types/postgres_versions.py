@@ -124,7 +124,7 @@ class DatabaseVersions(msgspec.Struct, frozen=True):
     stemmer_version: int = POSTGRES_15.major
     """It selects the stems of text search."""
     unaccent_version: int = POSTGRES_15.major
-    """It selects the rules of the extension unaccent. Before `Since.REVISED_UNACCENT`, it is always 15."""
+    """It selects the rules of the extension unaccent."""
 
     def __str__(self) -> str:
         options = f"FUNCTION_VERSION {self.function_version} STEMMER_VERSION {self.stemmer_version}"

@@ -1,4 +1,4 @@
-"""The types to which each `Safeguard` applies, and their version gates, derived from the types' definitions.
+"""The types to which each `Safeguard` applies, derived from the types' definitions.
 
 Generic code looks a type up here instead of testing for it by name. Unless stated otherwise, a table has the oids of
 both a type and its array type.
@@ -15,19 +15,10 @@ def _definitions_with(safeguard: Safeguard) -> list[TypeDefinition]:
     return [one for one in DEFINITIONS.values() if safeguard not in one.exempt_from]
 
 
-def _gates(safeguard: Safeguard) -> dict[int, int]:
-    return {oid: one.since for one in _definitions_with(safeguard) for oid in (one.oid, one.array) if oid}
-
-
 def _unordered(safeguard: Safeguard) -> list[TypeDefinition]:
     return [one for one in _definitions_with(safeguard) if not one.ordered]
 
 
-QUERY_COLUMN_GATES: Final = _gates(Safeguard.QUERY_COLUMN_GATE)
-EXPRESSION_GATES: Final = _gates(Safeguard.EXPRESSION_GATE)
-OBJECT_GATES: Final = _gates(Safeguard.OBJECT_GATE)
-"""These three map a type's oid to the cluster version that this use of the type needs."""
-NOT_PUSHED_DOWN: Final = frozenset(_gates(Safeguard.NO_PUSHDOWN))
 YIELDING_TYPES: Final = frozenset(
     one.oid for one in _definitions_with(Safeguard.NO_AMBIGUITY) if not one.extension
 )
@@ -48,15 +39,7 @@ NEVER_COMPARED: Final = frozenset(
 )
 
 
-def stored_since(type_: SqlType) -> int:
-    """Return the cluster version from which a column may be declared with this type, or 0 if none may."""
-    element = type_.oid if type_.is_vector else type_.element or type_.oid
-    if element >= USER_TYPES:
-        return 1
-    definition = DEFINITIONS[element]
-    return definition.since if definition.storable else 0
-
-
 def is_storable(type_: SqlType) -> bool:
     """Whether a column may have this type."""
-    return stored_since(type_) > 0
+    element = type_.oid if type_.is_vector else type_.element or type_.oid
+    return element >= USER_TYPES or DEFINITIONS[element].storable

@@ -1,7 +1,7 @@
 """The job that runs a BACKUP: it chooses a timestamp and, if incremental, the backup to build on. It then copies the
 data and writes the manifest.
 
-A backup runs without a job before cluster version 9, and when the disk is too full to store a job's record.
+A backup runs without a job when the disk is too full to store a job's record.
 """
 
 from __future__ import annotations
@@ -39,7 +39,6 @@ from txndb.sql.session.session import Session
 from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.workers.job_runner import (
     LocationDetails,
-    has_jobs,
     new_record,
     owner_of,
     showing_progress,
@@ -203,19 +202,18 @@ async def start_backup(
         with showing_progress(session, claim, archive.progress):
             await _BackupRun(session, archive, details, claim).run()
 
-    if has_jobs(services):
-        try:
-            record = await new_record(services, JobType.BACKUP, description, owner_of(session))
-            details.marker = backup.name + STARTED
-            await archive.location.write(details.marker, backup.started_text)
-            if archive.faults:  # They may mean that the store refuses every read, which must be an error.
-                await archive.location.read(details.marker)
-            if await submit(session, record, create, work, detached=detached):
-                return [backup]
-            return record.id if detached else [await archive.manifest(backup.name)]
-        except DiskFullError:
-            if detached or is_stored:
-                raise
+    try:
+        record = await new_record(services, JobType.BACKUP, description, owner_of(session))
+        details.marker = backup.name + STARTED
+        await archive.location.write(details.marker, backup.started_text)
+        if archive.faults:  # They may mean that the store refuses every read, which must be an error.
+            await archive.location.read(details.marker)
+        if await submit(session, record, create, work, detached=detached):
+            return [backup]
+        return record.id if detached else [await archive.manifest(backup.name)]
+    except DiskFullError:
+        if detached or is_stored:
+            raise
     await _BackupRun(session, archive, details, None).run()
     return [backup]
 

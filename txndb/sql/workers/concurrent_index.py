@@ -40,7 +40,7 @@ class IndexBuildDetails(msgspec.Struct, frozen=True):
 
 
 async def build_indexes(
-    session: Session, claim: Claim | None, details: IndexBuildDetails, lock_wait_us: int
+    session: Session, claim: Claim, details: IndexBuildDetails, lock_wait_us: int
 ) -> None:
     """Build the indexes one after the other. The transaction that makes the last one valid also ends the job."""
     for index in details.indexes:
@@ -56,7 +56,7 @@ class ConcurrentIndexBuild:
     """The backfill and validation of one new index, which concurrent writers already keep up to date."""
 
     def __init__(
-        self, session: Session, table_id: int, index_id: int, claim: Claim | None, *, ends_job: bool
+        self, session: Session, table_id: int, index_id: int, claim: Claim, *, ends_job: bool
     ) -> None:
         self._session = session
         self._claim = claim
@@ -70,8 +70,7 @@ class ConcurrentIndexBuild:
         """Build the index until it is valid. After an error, the index stays partly built."""
         info = self._session.context.info
         progress = info.progress = self._progress
-        if self._claim is not None:
-            self._claim.progress = lambda: (None, f"{progress.phase}, {progress.rows_done} rows done")
+        self._claim.progress = lambda: (None, f"{progress.phase}, {progress.rows_done} rows done")
         try:
             while not await self._run_pass(lock_wait_us):
                 self._progress.rows_done = 0
@@ -85,8 +84,7 @@ class ConcurrentIndexBuild:
         self._progress.phase = "building index"
         done = False
         while not done:
-            if self._claim is not None:
-                self._claim.check()
+            self._claim.check()
             done = await self._backfill_batch(lock_wait_us)
             await asyncio.sleep(0)
         self._progress.phase = "index validation: scanning table"
@@ -101,8 +99,7 @@ class ConcurrentIndexBuild:
             await attempt.settle(c.catalog)
             if complete:
                 block.catalog_use.set_catalog(c.catalog)
-                if self._claim is not None:
-                    await (self._claim.succeed_in if self._ends_job else self._claim.fence)(c.txn)
+                await (self._claim.succeed_in if self._ends_job else self._claim.fence)(c.txn)
             return complete
 
         self._progress.phase = "waiting for old snapshots"

@@ -33,7 +33,6 @@ from txndb.errors import (
     log_if_internal,
 )
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.backup.archive import Archive, CredentialsError, LocationUnreachableError
 from txndb.sql.backup.encryption import BackupKey, Keyring
 from txndb.sql.catalog.activity import CopyProgress
@@ -101,10 +100,6 @@ def showing_progress(session: Session, claim: Claim, progress: CopyProgress) -> 
         yield
     finally:
         session.context.info.copying = None
-
-
-def has_jobs(services: SqlServices) -> bool:
-    return services.kv.version_in_use >= Since.JOBS
 
 
 def owner_of(session: Session) -> JobOwner:

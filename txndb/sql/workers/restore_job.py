@@ -2,8 +2,7 @@
 objects in one transaction.
 
 The objects to restore are determined twice: at the start, to fail early, and again in the last transaction, because the
-cluster's catalog may have changed meanwhile. Before cluster version 9 there is no job, and the whole restore is one
-transaction.
+cluster's catalog may have changed meanwhile.
 """
 
 from __future__ import annotations
@@ -15,17 +14,15 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
+from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import make_timestamp
-from txndb.releases.versions import Since
 from txndb.sql.backup.archive import Archive, BackupTarget, Manifest, name_prefix
 from txndb.sql.backup.request import RestoreRequest
 from txndb.sql.backup.restore import Restore, RestoreCheckpoint, Writes, assign_ids, moved_indexes
 from txndb.sql.backup.selection import Selection
 from txndb.sql.backup.targets import TargetNames
 from txndb.sql.bridge import bridged
-from txndb.sql.catalog.descriptors import TablespaceDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.jobs.claims import Claim
@@ -34,10 +31,8 @@ from txndb.sql.jobs.schedules import Schedule
 from txndb.sql.session.blocks.block import Block, reading
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
-from txndb.sql.workers import compat
 from txndb.sql.workers.job_runner import (
     LocationDetails,
-    has_jobs,
     new_record,
     owner_of,
     showing_progress,
@@ -65,7 +60,6 @@ class RestoreDetails(LocationDetails, kw_only=True):
     indexes: list[tuple[IndexLocation, IndexLocation]] = []
     """The old and new ids of the indexes to copy."""
     new_table_name: str = ""
-    """This and the following fields are set only since cluster version 19."""
     applies_configuration: bool = False
     skips_unmatched_localities: bool = False
     schedules: list[Schedule] = []
@@ -126,9 +120,6 @@ async def start_restore(
     services = session.services
     chain = await archive.chain(last)
     restoring = await _open(session, archive, chain, details)
-    if not has_jobs(services):
-        await session.transactions.autocommit(partial(compat.restore_without_job, session, restoring))
-        return chain
     with reading(services, None) as block:
         catalog = (await block.catalog_use.tracking_catalog()).tracking(None)
     selection = restoring.select(catalog)
@@ -187,9 +178,6 @@ class _RestoreRun:
     def select(self, here: Catalog) -> Selection:
         selection = Selection(self._source, here, has_large_objects=self.restore.has_large_objects)
         self._details.request.select(selection, self._target)
-        has_groups = any(isinstance(one, TablespaceDesc) for one in selection.made.values())
-        if has_groups and self._kv.version_in_use < Since.GROUPS:
-            raise FeatureNotSupportedError(f"a backup with tablespaces needs cluster version {Since.GROUPS}")
         return selection
 
     async def run_as_job(self, archive: Archive, claim: Claim) -> None:
@@ -203,7 +191,7 @@ class _RestoreRun:
                     "a tablespace or database of the backup was created or dropped during the restore",
                     hint="Run RESTORE again.",
                 )
-            await self.publish(block, c, selection, ids)
+            await self._publish(block, c, selection, ids)
             await claim.succeed_in(c.txn)
 
         saved = await claim.read_checkpoints(RestoreCheckpoint)
@@ -256,7 +244,7 @@ class _RestoreRun:
         if record is not None and record.status in (Status.FAILED, Status.CANCELED):
             await run(self._kv, mark)
 
-    async def publish(self, block: Block, c: DdlContext, selection: Selection, ids: dict[int, int]) -> None:
+    async def _publish(self, block: Block, c: DdlContext, selection: Selection, ids: dict[int, int]) -> None:
         details = self._details
         ids = await bridged(self.restore.publish(c, selection, ids))
         if details.applies_configuration:

@@ -22,7 +22,6 @@ from typing import Any, Final, Protocol, TypeVar
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, SqlError
-from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.sql.binder.definitions.constants import stored_value
 from txndb.sql.binder.definitions.tree_format import KIND_OF, SYNTAX_OF
 from txndb.sql.catalog.definitions import Definition, Node, Reference, Value, node, nodes_of, references_in
@@ -42,7 +41,7 @@ T = TypeVar("T")
 POSITION_SHIFT: Final = 32
 _BY_NAME: Final = ("regclass", "regrole", "regnamespace")
 """The reg* types whose constants also store a name, which applies if their object is dropped. Indexes, roles and
-schemas are outside the dependency graph. Before cluster version 19, only the name is stored.
+schemas are outside the dependency graph.
 """
 OWN_TABLE: Final = ""
 """Stands in for a FROM item's number in references to the table that owns a definition, such as a CHECK.
@@ -86,11 +85,7 @@ class Resolver:
     One resolver serves one definition, such as a view's query. Its maps are keyed by the position of a syntax node.
     """
 
-    def __init__(
-        self, context: CatalogContext, env: EvalContext, cluster_version: int = BINARY_VERSION
-    ) -> None:
-        # A tree that is stored as text needs the oid too, so that the text names the object with its schema.
-        self._keeps_oids = not Since.RESOLVED_DEFINITIONS <= cluster_version < Since.STABLE_OIDS
+    def __init__(self, context: CatalogContext, env: EvalContext) -> None:
         self._catalog = context.catalog
         self._env = copy(env)
         self._env.names = CatalogNames(context)
@@ -300,7 +295,7 @@ class Resolver:
             raise
         stored = stored_value(self._catalog, type_, value)
         if type_.name in _BY_NAME and stored == node("label", value) and value >= FIRST_USER_ID:
-            stored = node("by name", str(syntax.value), *([value] if self._keeps_oids else []))
+            stored = node("by name", str(syntax.value), value)
         return node("constant", type_node(type_.base), stored)
 
     def _range(self, position: int, alias: str | None) -> Node:

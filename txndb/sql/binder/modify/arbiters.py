@@ -13,14 +13,12 @@ import msgspec
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.modify.implication import implies
 from txndb.sql.binder.scalar.coerce import with_oids
 from txndb.sql.binder.scalar.collations import without_collate_clause
 from txndb.sql.binder.scalar.compat import as_written_now
 from txndb.sql.binder.scalar.expressions import ExprBinder
-from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.parse import ast
 from txndb.sql.plan.canonical import canonical, late_constants
@@ -72,19 +70,16 @@ def infer_arbiters(table: TableDesc, node: ast.OnConflict, named: ExprBinder, st
 
     `named` binds the target, and `stored` binds the definitions of indexes over the same columns.
     """
-    st = named.st
     target = _bind_target(node, named)
     index_ids = []
     conditional = []
-    # A function's stored body must also bind on the nodes of earlier releases.
-    is_canonical = st.resolver is None or st.cluster_version >= Since.CANONICAL_ARBITERS
     for index in table.named_indexes:
         if not (index.unique and index.valid):
             continue
         key = _bind_index(table, index, stored)
-        if _describes(st, target, key) or (is_canonical and _describes_canonically(target, key)):
+        if _describes(target, key) or _describes_canonically(target, key):
             index_ids.append(index.id)
-        elif is_canonical and _may_describe(target, key):
+        elif _may_describe(target, key):
             index_ids.append(index.id)
             conditional.append(ConditionalArbiter(index.id, key, target))
     if not index_ids:
@@ -114,10 +109,8 @@ def _bind_index(table: TableDesc, index: IndexDesc, binder: ExprBinder) -> Uniqu
     return UniqueKey(tuple(map(bind, index.columns)), tuple(conjuncts(predicate)))
 
 
-def _describes(st: BindContext, target: UniqueKey, index: UniqueKey) -> bool:
+def _describes(target: UniqueKey, index: UniqueKey) -> bool:
     """Whether a target has an index's keys and implies its predicate, as they are written."""
-    if st.resolver is not None and st.cluster_version < Since.WIDER_QUERIES:  # Older nodes can prove no more.
-        return _has_keys(target, index) and all(part in target.conditions for part in index.conditions)
     return _has_keys(target, index) and _implies_predicate(target, index)
 
 

@@ -17,7 +17,6 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.definitions.resolver import list_node, type_node
 from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.modify.arbiters import Arbiters, ConditionalArbiter, infer_arbiters
@@ -509,8 +508,6 @@ class DmlBinder:
         made: dict[int, Expr] = {}
         partly: set[int] = set()
         for node in nodes:
-            if node.parts:
-                self.st.check_storable("a part of a column in SET (…)", Since.ROW_KEYS_AND_PARTS)
             for part, item in zip(node.targets, _assigned_items(node), strict=False):
                 _refuse_default(part, item)
             values = list(self._assigned(node, exprs))

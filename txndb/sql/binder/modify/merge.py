@@ -10,7 +10,6 @@ from typing import Final, cast
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.modify.dml import BoundDml, DmlBinder
 from txndb.sql.binder.modify.fk_relations import use_children, use_parents
 from txndb.sql.binder.modify.returning import bind_returning
@@ -18,7 +17,7 @@ from txndb.sql.binder.query.from_clause import bind_from
 from txndb.sql.binder.query.inheritance import key_of
 from txndb.sql.binder.query.joins import PRESENT
 from txndb.sql.binder.scope import Scope
-from txndb.sql.catalog.descriptors import TableDesc, ViewDesc
+from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Const, Expr, IsTest, Not
 from txndb.sql.plan.logical import Join, JoinKind, Project, StatementKind
@@ -43,8 +42,6 @@ def bind_merge(binder: DmlBinder, node: ast.Merge) -> BoundDml:
         raise FeatureNotSupportedError(f'cannot execute MERGE on relation "{found.name}"')
     keeps_targets = any(when.by_source for when in node.whens)
     keeps_sources = any(not (when.matched or when.by_source) for when in node.whens)
-    if keeps_targets or isinstance(found, ViewDesc):
-        st.check_storable("this form of MERGE", Since.EXPRESSIONS_OF_18)
     events = sorted({type(when.action).__name__.upper() for when in node.whens if when.action})
     table = binder.resolve_target(node.table, node.with_, "MERGE", *events)
     alias = node.alias or node.table.name

@@ -14,7 +14,6 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.modify.targets import DmlTarget
 from txndb.sql.binder.query.from_clause import make_scan
 from txndb.sql.binder.query.queries import QueryBinder
@@ -52,7 +51,6 @@ def bind_returning(
     layout: dict[int, int] = {}
     aliases = _row_aliases(st, node, tables)
     if aliases or isinstance(node, ast.Merge):
-        st.check_storable("this RETURNING clause", Since.EXPRESSIONS_OF_18)
         st.calls = True  # Only the execution by single rows keeps both versions.
         scope = Scope()
         scope.merge(tables)

@@ -13,7 +13,6 @@ import msgspec
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.query.grouping_sets import group_by_sets
 from txndb.sql.binder.query.joins import PRESENT
 from txndb.sql.binder.scalar.expressions import ExprBinder
@@ -77,7 +76,6 @@ def group(
         common = [key for place, key in enumerate(keys) if all(place in held for held in sets)]
         _check_groupings(_found(exprs, Grouping), keys, binder)  # They may not name a dependent column.
         if dependent := _dependent_columns(plan, common, keys, exprs, binder):
-            st.check_storable("an ungrouped column beside grouping sets", Since.WIDER_QUERIES)
             sets = [[*held, *range(len(keys), len(keys) + len(dependent))] for held in sets]
             keys = keys + dependent
     plan, groups = _computed_once(st, plan, keys)

@@ -17,7 +17,6 @@ from typing import Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Aggregate, Col, Const, Expr, Grouping, MakeArray, columns_of
@@ -81,8 +80,6 @@ def keys_of(*items: ast.Expr, is_one_key: Callable[[ast.RowExpr], bool] = lambda
 def _is_one_key(st: BindContext, row: ast.RowExpr) -> bool:
     """Return whether a row in a grouping set is a single key, and record that if it is to be stored."""
     if row.has_key_word and (resolver := st.resolving(row)):
-        if st.cluster_version < Since.ROW_KEYS_AND_PARTS:
-            return False
         resolver.row_keys.add(row.pos)
     return row.has_key_word
 

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.scalar.functions import CATALOG_ROWS
 from txndb.sql.binder.scalar.json_queries import (
     bind_passing,
@@ -46,7 +45,6 @@ def is_json_table(item: ast.FunctionRef) -> bool:
 
 def bind_json_table(binder: BindsExprs, call: ast.FunctionCall) -> Logical:
     st = binder.st
-    st.check_storable("JSON_TABLE", Since.EXPRESSIONS_OF_18)
     refuse_aggregate_clauses(call)
     clauses = clauses_in(call.args)
     document, path = arguments_of(call, 2)

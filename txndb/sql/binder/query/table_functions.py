@@ -12,7 +12,6 @@ from typing import NamedTuple
 
 from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.query.json_table import bind_json_table, is_json_table
 from txndb.sql.binder.scalar import functions as fns
 from txndb.sql.binder.scalar.calls import bind_routine
@@ -64,8 +63,6 @@ def _bind_functions(
     if isinstance(first, ast.FunctionCall) and is_json_table(item):
         table = bind_json_table(exprs, first)
         return table, [column.name for column in table.columns], alias, [TEXT] * len(table.columns)
-    if item.defines_inside:
-        st.check_storable("a column definition list in ROWS FROM", Since.WIDER_QUERIES)
     defined = (
         row_type((resolve_type_name(st, d.type), d.name) for d in item.definitions)
         if item.definitions

@@ -21,7 +21,6 @@ import msgspec
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.releases.versions import Since
 from txndb.sql.binder.definitions.resolver import type_node
 from txndb.sql.binder.scalar.domains import base_type, find_domain
 from txndb.sql.binder.scalar.fields import all_fields, unless_null
@@ -61,8 +60,6 @@ from txndb.sql.types.core import (
 from txndb.sql.types.datetime import interval
 from txndb.sql.types.nested import multiranges
 from txndb.sql.types.representations import ValueKind
-from txndb.sql.types.safeguards import EXPRESSION_GATES
-from txndb.sql.types.search.configurations import OLDEST_OIDS, known_since
 
 _WITHOUT_PADDING: Final = (TEXT.oid, VARCHAR.oid, NAME.oid)
 
@@ -119,8 +116,6 @@ def coerce(st: BindContext, expr: Expr, target: SqlType, context: Coercion, *, p
         found = Cast(multiranges.of) if range_types(st.catalog, source.oid).multirange == target else None
     if found is None:
         raise _no_cast(source, target, context, position)
-    if found.since_postgres:
-        st.check_storable(f"a cast from {source} to {target}", Since.EXPRESSIONS_OF_18)
     if st.resolver and isinstance(expr, Untyped) and expr.position and target.category not in "PX":
         st.resolver.note_constant(expr.position, target)
     if source.category in "SX":
@@ -144,8 +139,6 @@ def _search_object(st: BindContext, expr: Expr, target: SqlType, context: Coerci
             return None  # The cast fails only if it is reached.
         error.position = error.position or position
         raise
-    if oid not in OLDEST_OIDS:
-        st.check_storable(f'"{expr.value}"', known_since(oid))
     if st.resolver and position:
         st.resolver.note_constant(position, target)
     return Const(target, oid)
@@ -346,8 +339,6 @@ def resolve_type_name(st: BindContext, name: ast.TypeName) -> SqlType:
         found = type_by_oid(name.oid).with_typmod(name.typmod) if domain is None else base_type(domain)
         found = array_of(found.base).with_typmod(found.typmod) if domain and name.array_dims else found
     if resolver := st.resolving(name):
-        if found.oid in EXPRESSION_GATES:
-            st.check_storable(f"type {found}", EXPRESSION_GATES[found.oid])
         resolver.types[name.pos] = (
             node("type", domain.oid + bool(name.array_dims), -1) if domain else type_node(found)
         )
@@ -414,9 +405,7 @@ def _named_type(st: BindContext, name: ast.TypeName) -> SqlType:
 
 def _remembers_xid8(st: BindContext) -> bool:
     """Whether `xid8` differs from `bigint` here. A function that an index calls must compute what it always did."""
-    if st.resolver is None and st.context.semantics.is_stored:
-        return False
-    return st.cluster_version >= Since.XID8_COLUMNS
+    return st.resolver is not None or not st.context.semantics.is_stored
 
 
 def _stored_type(st: BindContext, name: ast.TypeName) -> SqlType | None:

@@ -21,7 +21,6 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.releases.versions import Since
 from txndb.sql.binder.scalar import functions as fns
 from txndb.sql.binder.scalar import json_constructors, json_queries, json_syntax
 from txndb.sql.binder.scalar.calls import bind_routine
@@ -536,7 +535,7 @@ class ExprBinder:
 
     def _between(self, node: ast.Between) -> Expr:
         has_rows = any(_compares_fields(node.arg, bound) for bound in (node.low, node.high))
-        if has_rows and self.st.corrects(node, Since.ROW_BETWEEN):
+        if has_rows and self.st.corrects(node):
             ranges = [self._row_range(node, node.low, node.high)]
             if node.symmetric:
                 ranges.append(self._row_range(node, node.high, node.low))
@@ -579,7 +578,6 @@ class ExprBinder:
             if isinstance(item, ast.RowExpr):
                 parts.append(self._row_comparison("=", row, item, node.pos))
             else:
-                self.st.check_storable("IN of a row and other values", Since.WIDER_OPERANDS)
                 parts.append(self.operator("=", self.bind(row), self.bind(item), node.pos))
         result = parts[0] if len(parts) == 1 else Or(BOOL, tuple(parts))
         return Not(BOOL, result) if node.negated else result
@@ -889,7 +887,6 @@ class ExprBinder:
     def _special_form(self, node: ast.FunctionCall) -> Expr:
         """Bind a function of SQL/JSON, or MERGE_ACTION."""
         name = node.name[-1]
-        self.st.check_storable(name.upper(), Since.EXPRESSIONS_OF_18)
         if name in ("json_arrayagg", "json_objectagg"):
             return json_constructors.bind_aggregate(self, node)
         json_syntax.refuse_aggregate_clauses(node)
@@ -972,8 +969,6 @@ class ExprBinder:
 
     def _hypothetical(self, node: ast.FunctionCall) -> Expr:
         """Bind a hypothetical-set aggregate. Its direct arguments do not decide to which query it belongs."""
-        if any(isinstance(key, ast.PatternSortKey) for key in node.within):
-            self.st.check_storable("USING with a pattern operator", Since.PATTERN_ORDER)
         counts = as_counts(node)
         for key, value in zip(node.within, node.args, strict=True):
             if isinstance(key.expr, ast.Param):
@@ -1036,7 +1031,6 @@ class ExprBinder:
         for key in node.order_by:
             is_argument = node.distinct and key.expr in node.args
             if is_argument and any(isinstance(part, ast.Query) for part in nodes_in(key.expr)):
-                self.st.check_storable("a subquery as the sort key of DISTINCT", Since.WIDER_OPERANDS)
                 if self.st.resolving(key.expr):
                     self._probe().bind(key.expr)  # A definition stores the names of both.
                 items.append(sort_item(self, key, args[node.args.index(key.expr)]))
@@ -1149,7 +1143,6 @@ def sort_item(binder: ExprBinder, key: ast.SortKey, expr: Expr | None = None) ->
     fns.must_compare(expr.type, key.expr.pos, "ordering")
     nulls_first = key.descending if key.nulls is None else key.nulls == "FIRST"
     if isinstance(key, ast.PatternSortKey):
-        binder.st.check_storable(f"USING {key.operator}", Since.PATTERN_ORDER)
         if expr.type.category != "S":
             name = type_display(expr.type)
             message = f"operator does not exist: {name} {key.operator} {name}"

@@ -12,7 +12,6 @@ from operator import itemgetter
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.releases.versions import Since
 from txndb.sql.binder.scope import BindContext, ScopeColumn
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.rowtypes import fields_of, row_type_of
@@ -97,7 +96,7 @@ def field_null_test(st: BindContext, node: ast.IsTest, field: Expr) -> Expr:
     An older definition tests the fields of such a field instead (`compat`).
     """
     is_constructor = isinstance(field, MakeArray) and field.type.oid == RECORD.oid
-    if is_constructor and not st.corrects(node, Since.NESTED_NULL_TESTS):
+    if is_constructor and not st.corrects(node):
         return row_null_test(field, node.negated)
     return IsTest(BOOL, field, "NULL", node.negated)
 

@@ -13,7 +13,6 @@ import msgspec
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.releases.versions import Since
 from txndb.sql import functions as builtin
 from txndb.sql import types
 from txndb.sql.binder.scalar.coerce import coerce, common_type, resolve_type_name, type_display
@@ -147,8 +146,6 @@ def negative_literal(node: ast.Literal) -> Expr | None:
 
 def _coerce_arguments(st: BindContext, args: Sequence[Expr], found: Builtin) -> tuple[Expr, ...]:
     st.used_extension = found.extension or st.used_extension
-    if found.stored_since:
-        st.check_storable(f"function {found.name}", found.stored_since)
     pairs = zip(args, found.arg_types, strict=True)
     return tuple(
         coerce(st, arg, type_, Coercion.IMPLICIT) if arg.type.oid != type_.oid else arg
@@ -375,7 +372,6 @@ def _as_xml_text(st: BindContext, operand: Expr) -> Expr:
     """Convert the operand of XMLPARSE, which takes a value of any type as its text."""
     if operand.type.category in ("S", "X"):
         return operand
-    st.check_storable("XMLPARSE of a value that is not a string", Since.WIDER_OPERANDS)
     return coerce(st, operand, TEXT, Coercion.ASSIGNMENT)
 
 
@@ -390,8 +386,6 @@ def _pausing(fn: Callable[..., Datum]) -> Callable[..., Datum]:
 
 
 def _catalog_call(st: BindContext, name: str, args: list[Expr], found: CatalogFunction) -> Expr:
-    if found.stored_since:
-        st.check_storable(f"function {name}", found.stored_since)
     given = tuple(arg.type for arg in args)
     if name == "pg_collation_for":
         given = (given[0].with_collation(declared_collation(st, args[0])),)
@@ -581,8 +575,6 @@ def by_position(st: BindContext, call: ast.FunctionCall) -> ast.FunctionCall:
     if not argument_names(call):
         return call
     name = call.name[-1]
-    if name.startswith(("regexp_", "uuidv7")):  # Older nodes have these functions without the names.
-        st.check_storable(f"the argument names of {name}", Since.EXPRESSIONS_OF_18)
     function = st.virtual.find_function(name, len(call.args))
     for parameters in PARAMETERS.get(name, [] if function is None else [function.parameters]):
         if (args := _in_order_of(parameters, call)) is not None:
@@ -634,8 +626,7 @@ def defined_rows(
         raise sql_error(SqlState.SYNTAX_ERROR, message, position=definitions[0].pos)
     columns = [(d.name, resolve_type_name(st, d.type)) for d in definitions]
     arg = coerce(st, given[0], ROW_FUNCTIONS[name][0], Coercion.IMPLICIT)
-    is_strict = st.cluster_version < Since.WIDER_QUERIES  # Older nodes return no record for NULL.
-    rows = Call(RECORD, name, (arg,), row_reader(name, columns), None, is_strict, "s", "session")
+    rows = Call(RECORD, name, (arg,), row_reader(name, columns), None, False, "s", "session")
     return CATALOG_ROWS, (rows,), [(type_, column) for column, type_ in columns]
 
 

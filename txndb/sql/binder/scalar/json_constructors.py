@@ -14,7 +14,6 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.scalar.coerce import coerce
 from txndb.sql.binder.scalar.functions import make_function
 from txndb.sql.binder.scalar.json_syntax import (
@@ -46,7 +45,6 @@ def is_standard(call: ast.FunctionCall) -> bool:
 
 def bind_is_json(binder: BindsExprs, node: ast.IsJson) -> Expr:
     st = binder.st
-    st.check_storable("IS JSON", Since.EXPRESSIONS_OF_18)
     value = decoded(st, binder.bind_known(node.arg))
     if value.type.category == "S":
         value = coerce(st, value, TEXT, Coercion.EXPLICIT)

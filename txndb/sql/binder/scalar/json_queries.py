@@ -14,7 +14,6 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.scalar.coerce import coerce
 from txndb.sql.binder.scalar.compat import as_defined
 from txndb.sql.binder.scalar.json_syntax import (
@@ -145,7 +144,6 @@ def _behavior(binder: BindsExprs, function: QueryFunction, clause: ast.JsonClaus
     except SqlError:
         if not isinstance(value, Const) or value.value is not None:
             raise
-    binder.st.check_storable("a NULL of another type as DEFAULT", Since.WIDER_OPERANDS)
     return Const(result, None)
 
 

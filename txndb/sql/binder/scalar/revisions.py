@@ -57,7 +57,7 @@ def revised(st: BindContext, function: Function, args: Sequence[Expr]) -> tuple[
         case RevisionScope.RESULTS:
             is_revised_if_stored = revision.is_in(stored_version(st))
         case RevisionScope.ERRORS:
-            is_revised_if_stored = semantics.is_upgraded
+            is_revised_if_stored = True
         case RevisionScope.SESSION:
             is_revised_if_stored = False
     if st.binds_definition or (semantics.is_stored and revision.scope is RevisionScope.SESSION):
@@ -116,7 +116,7 @@ def revised_input_cast(st: BindContext, text: Expr, target: SqlType, cast: Cast)
         return cast
     semantics = st.context.semantics
     if st.binds_definition:  # It cannot catch the error, so no stored value relies on that.
-        semantics = Semantics(is_upgraded=semantics.is_upgraded)
+        return cast
     if semantics == Semantics() or not (semantics.keeps_older_input or element.oid == INTERVAL.oid):
         return cast
     # The cast parses without a session, and may accept more than these semantics allow.

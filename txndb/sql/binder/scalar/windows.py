@@ -19,7 +19,6 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.releases.versions import Since
 from txndb.sql.binder.scalar import functions as fns
 from txndb.sql.binder.scalar.coerce import coerce, type_display, unify
 from txndb.sql.binder.scalar.inline_subqueries import inlined
@@ -115,7 +114,6 @@ def bind_call(binder: BindsExprs, node: ast.FunctionCall, windows: Windows) -> E
     fns.refuse_incomparable_keys(partition, spec.partition_by)
     order = binder.sort_keys(spec.order_by)
     if len(order) > 1 and _has_range_offset(spec) and all(key[0] == order[0][0] for key in order):
-        binder.st.check_storable("a repeated sort key before RANGE", Since.WIDER_OPERANDS)
         order = order[:1]
     frame = _frame(binder, spec, order)
     if aggregate:
@@ -225,8 +223,6 @@ def _offset(
             position=bound.offset.pos,
         )
     if mode != "RANGE":
-        if offset.type.kind in (ValueKind.DECIMAL, ValueKind.FLOAT):
-            binder.st.check_storable("a fraction as the offset of a frame", Since.WIDER_OPERANDS)
         return coerce(binder.st, offset, INT8, Coercion.ASSIGNMENT, position=bound.offset.pos), None
     if len(order) != 1:
         message = "RANGE with offset PRECEDING/FOLLOWING requires exactly one ORDER BY column"

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from txndb.releases.versions import Since
 from txndb.resources.pool import Pool
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.ddl.index_data.backfill import IndexWriter, NewEntries
@@ -61,12 +60,7 @@ async def bulk_loader_for(block: Block, target: ResultRelation, x: ExecContext) 
     txn = block.txn
     table = target.table
     catalog_use = block.catalog_use
-    if (
-        txn is None
-        or catalog_use.base is None
-        or block.savepoints
-        or kv.version_in_use < Since.UNLOCKED_INGEST
-    ):
+    if txn is None or catalog_use.base is None or block.savepoints:
         return None
     if table.strategy or has_after_checks(catalog_use.base, table):
         return None

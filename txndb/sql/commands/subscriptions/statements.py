@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import SubscriptionDesc
 from txndb.sql.commands.jobs import require_writable
 from txndb.sql.commands.subscriptions.options import (
@@ -150,7 +149,6 @@ class _Creation:
                 await self._create_slot(publisher, subscription)
 
     async def _check(self, c: DdlContext) -> None:
-        c.needs("subscriptions", version=Since.LOGICAL_REPLICATION)
         check_subscription_name_free(c, self._wanted.name)
         if len(c.catalog.tracking(None).subscriptions()) >= SUBSCRIPTIONS_MAX:
             raise sql_error(

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.acl.checker import as_in, denied
 from txndb.sql.catalog.acl.lists import (
@@ -132,13 +131,6 @@ class _AclChange:
         self._grantees = [grantee_id(c, name) for name in node.roles]
         if node.gives and node.option and PUBLIC in self._grantees:
             raise sql_error(SqlState.INVALID_GRANT_OPERATION, "grant options can only be granted to roles")
-        self._can_store_maintain = c.kv.version_in_use >= Since.POSTGRES_18_OBJECTS
-        if (
-            node.gives
-            and not self._can_store_maintain
-            and any(one.word == "maintain" for one in node.privileges)
-        ):
-            c.warn("MAINTAIN has no effect before all members of the cluster run this release")
 
     def of_list(self, acl: Acl, letters: str, grantor_id: int, owner_id: int, above: Acl = ()) -> Acl:
         """Apply the change to one ACL. For a column's ACL, `above` is the ACL of its table."""
@@ -146,7 +138,7 @@ class _AclChange:
         options = grant_options(self._c, owner_id)
         asked = letters
         for grantee in self._grantees:
-            skips_maintain = node.gives and (grantee == owner_id or not self._can_store_maintain)
+            skips_maintain = node.gives and grantee == owner_id
             letters = ordered(asked, without=MAINTAIN * skips_maintain)
             if not node.gives:
                 taken = AclItem(grantee, grantor_id, "" if node.option else letters, letters)
@@ -237,7 +229,6 @@ class _AclChange:
 
 
 async def grant(c: DdlContext, node: Grant) -> str:
-    c.needs("changes of privileges", node.pos)
     if node.grantor is not None and find_role(c, node.grantor).id != c.info.role_id:
         raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "grantor must be current user")
     if node.kind == ObjectKind.LARGE_OBJECT:
@@ -266,7 +257,6 @@ def with_default(database: DatabaseDesc, made: DefaultAcl) -> DatabaseDesc:
 
 
 async def default_privileges(c: DdlContext, node: DefaultPrivileges) -> str:
-    c.needs("changes of privileges", node.pos)
     kind = _kind(node.change)
     change = _AclChange(c, node.change)
     if any(one.columns for one in node.change.privileges):
@@ -275,8 +265,6 @@ async def default_privileges(c: DdlContext, node: DefaultPrivileges) -> str:
         raise sql_error(
             SqlState.INVALID_GRANT_OPERATION, f"default privileges on {kind}s cannot be set IN SCHEMA"
         )
-    if kind == "large object":
-        c.needs("default privileges on large objects", node.pos, Since.LARGE_OBJECTS)
     letters = "".join(_letters(c, node.change, one, kind) for one in node.change.privileges)
     for role in [find_role(c, name) for name in node.roles]:
         if not c.acl_checker.acts_for(role.id):

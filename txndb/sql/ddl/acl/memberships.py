@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import DATABASE_OWNER_ID, ROOT_ROLE_ID, Membership, RoleDesc
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.role_names import find_role, must_not_be_reserved
@@ -19,7 +18,6 @@ from txndb.sql.parse.ast.acl import CURRENT_USER, GrantRole
 
 
 async def grant_role(c: DdlContext, node: GrantRole) -> str:
-    c.needs("changes of roles", node.pos)
     for name in node.roles:
         for member_name in node.members:
             role = find_role(c, name)
@@ -120,7 +118,7 @@ def add_member(
         )
     old = _grants_by(c, role, member, grantor_id)
     new = [_with_options(one, member, options) for one in old or [Membership(role.id)]]
-    if options.get("inherit") is False and c.kv.version_in_use >= Since.POSTGRES_18_OBJECTS:
+    if options.get("inherit") is False:
         # In the mode postgres15, ALTER ROLE … INHERIT would change a grant that follows the member's attribute.
         new = [replace(one, inherit=False) for one in new]
     if new == old:

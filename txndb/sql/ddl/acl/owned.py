@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.acl.checker import as_in
 from txndb.sql.catalog.acl.lists import Owned, revoked, with_lists, with_owner
@@ -60,7 +59,6 @@ def _dependents(c: DdlContext, role_ids: set[int]) -> list[Owned]:
 
 
 async def change_owned(c: DdlContext, node: ChangeOwned) -> str:
-    c.needs("changes of privileges", node.pos)
     ids = {find_role(c, name).id for name in node.roles}
     new_owner = None if node.new_owner is None else find_role(c, node.new_owner)
     verb = "drop" if new_owner is None else "reassign"
@@ -71,8 +69,7 @@ async def change_owned(c: DdlContext, node: ChangeOwned) -> str:
             SqlState.DEPENDENT_OBJECTS_STILL_EXIST,
             f"cannot {verb} the objects of a role that is required by the database system",
         )
-    if c.kv.version_in_use >= Since.LARGE_OBJECTS:
-        await _change_large_objects(c, ids, new_owner)
+    await _change_large_objects(c, ids, new_owner)
     own = [
         one for one in _dependents(c, ids) if one.owner_id in ids and not getattr(one, "owner_table_id", 0)
     ]

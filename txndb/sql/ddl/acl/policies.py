@@ -16,7 +16,6 @@ from txndb.sql.parse.ast.kinds import ObjectKind
 
 
 async def change_policy(c: DdlContext, node: Policy) -> str:
-    c.needs("policies", node.pos)
     tag = {"RENAME": "ALTER POLICY", "COMMENT": "COMMENT"}.get(node.verb, f"{node.verb} POLICY")
     c.refuse_system_relation(node.table)
     table = find_object(c, ObjectKind.TABLE, node.table, if_exists=node.if_exists)

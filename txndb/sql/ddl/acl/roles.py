@@ -118,7 +118,6 @@ def _with_options(c: DdlContext, role: RoleDesc, options: dict[str, Any]) -> Rol
 
 
 async def create_role(c: DdlContext, node: CreateRole) -> str:
-    c.needs("roles", node.pos)
     options = {"login": node.login} | {option.name: option.value for option in node.options}
     for name in (*_BY_SUPERUSERS, "createdb"):
         if options.get(name):
@@ -152,7 +151,6 @@ async def _join(c: DdlContext, name: str, options: dict[str, Any]) -> None:
 
 
 async def alter_role(c: DdlContext, node: AlterRole) -> str:
-    c.needs("changes of roles", node.pos)
     role = find_role(c, node.name)
     must_not_be_reserved(role.name)
     options = {option.name: option.value for option in node.options}
@@ -184,7 +182,6 @@ async def alter_role(c: DdlContext, node: AlterRole) -> str:
 
 
 async def drop_role(c: DdlContext, node: DropRole) -> str:
-    c.needs("changes of roles", node.pos)
     must_manage(c, plain_role(0, ""), "drop")
     dropped_ids = {role.id for role in map(c.catalog.role, node.names) if role is not None}
     for name in node.names:

@@ -24,7 +24,6 @@ from txndb.sql.types.core import ROW_TYPES, element_of, format_type
 
 
 async def create_composite(c: DdlContext, node: CreateComposite) -> str:
-    c.needs("types", node.pos)
     name = node.name.name
     here = c.info.database_id
     schema_id = await schema_for(c, node.name)

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.modify.dml import assign
 from txndb.sql.binder.scalar.domains import find_domain
 from txndb.sql.catalog.descriptors import (
@@ -27,7 +26,7 @@ from txndb.sql.ddl.expressions.definitions import define_check, define_default, 
 from txndb.sql.ddl.index_data.backfill import each_row
 from txndb.sql.ddl.index_data.index_columns import row_codegen
 from txndb.sql.ddl.objects.collations import named_collation, with_collation
-from txndb.sql.ddl.objects.types import check_type_id, find_type_named, new_type_place
+from txndb.sql.ddl.objects.types import find_type_named, new_type_place
 from txndb.sql.ddl.options import record
 from txndb.sql.ddl.relations.create import check_name, storable_type
 from txndb.sql.executor.codegen import batch_project
@@ -39,7 +38,6 @@ from txndb.sql.plan.expr import Col
 
 
 async def create_domain(c: DdlContext, node: ast.CreateDomain) -> str:
-    c.needs("domains", node.pos)
     place = new_type_place(c, node.name)
     oid, typmod, serial = storable_type(c, node.type)
     if serial:
@@ -47,12 +45,11 @@ async def create_domain(c: DdlContext, node: ast.CreateDomain) -> str:
             SqlState.UNDEFINED_OBJECT, f'type "{node.type.name}" does not exist', position=node.type.pos
         )
     domain = c.owned(TypeDesc(await c.new_oid(), *place, base_oid=oid, typmod=typmod))
-    check_type_id(domain)
     if (below := find_domain(c.statement(), node.type)) is not None:
         domain = replace(domain, domain_id=below.id, default=None if node.type.array_dims else below.default)
     domain = with_collation(c, domain, named_collation(c, node.collation, oid, located=False))
     if below is not None and node.collation is None:
-        domain = record(c, domain, typcollation=recorded(below).get("typcollation"))
+        domain = record(domain, typcollation=recorded(below).get("typcollation"))
     for constraint in node.constraints:
         domain = _constrained(c, domain, constraint)
     c.apply([domain])
@@ -123,7 +120,6 @@ def _altered(c: DdlContext, domain: TypeDesc, action: ast.AlterAction) -> TypeDe
         case CommentConstraint(name=name) if not_null and name == not_null.name:
             return replace(domain, not_null_constraint=replace(not_null, comment=action.text))
         case ast.RenameConstraint(old=name) if not_null and name == not_null.name:
-            c.needs("names of NOT NULL constraints", version=Since.POSTGRES_18_OBJECTS)
             if action.new in checks:
                 raise _exists(domain, action.new)
             return replace(domain, not_null_constraint=replace(not_null, name=action.new))

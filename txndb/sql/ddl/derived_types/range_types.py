@@ -6,7 +6,6 @@ from typing import Final
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.scalar.coerce import resolve_type_name
 from txndb.sql.binder.scalar.collations import find_collation
 from txndb.sql.binder.scalar.domains import find_domain
@@ -16,7 +15,7 @@ from txndb.sql.catalog.descriptors import Callee, TypeDesc
 from txndb.sql.catalog.oids import oid_of
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.expressions.definitions import unlocated
-from txndb.sql.ddl.objects.types import check_type_id, new_type_place
+from txndb.sql.ddl.objects.types import new_type_place
 from txndb.sql.functions.lookup import missing
 from txndb.sql.functions.registry import FUNCTIONS
 from txndb.sql.parse import ast
@@ -39,7 +38,6 @@ _OPTIONS: Final = (
 
 
 async def create_range(c: DdlContext, node: CreateRange) -> str:
-    c.needs("range types", node.pos, Since.RANGE_TYPES)
     place = new_type_place(c, node.name)
     options = _by_name(node.options)
     subtype = _subtype(c, options)
@@ -61,7 +59,6 @@ async def create_range(c: DdlContext, node: CreateRange) -> str:
     else:
         name = ast.Name((c.catalog.descriptors[range_.schema_id].name, _multirange_name(range_.name)))
     multirange = TypeDesc(multirange_id, *new_type_place(c, name), range_id=range_id)
-    check_type_id(multirange)
     c.apply([c.owned(multirange)])
     return "CREATE TYPE"
 

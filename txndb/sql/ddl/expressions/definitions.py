@@ -104,7 +104,7 @@ def define(st: BindContext, syntax: T, bind: Callable[[T], object]) -> Definitio
     `bind` must bind the syntax in the context `st`, which meanwhile records the object that each name refers to.
     """
     numbered: Any = with_unique_positions(syntax)
-    st.resolver = resolver = Resolver(st.naming, st.context, st.cluster_version)
+    st.resolver = resolver = Resolver(st.naming, st.context)
     st.required_privileges.with_policies = False
     try:
         bind(numbered)

@@ -11,7 +11,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, SqlError
-from txndb.releases.versions import Since
 from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.query.queries import QueryBinder
 from txndb.sql.binder.scalar.coerce import coerce
@@ -34,7 +33,7 @@ def inlined_functions(st: BindContext, function: FunctionDesc, depth: int = 0) -
     """Return a function and the unmarked ones that it calls if all are immutable, and otherwise None."""
     if function.volatility == "i":
         return []
-    if st.cluster_version < Since.IMMUTABLE_BODIES or depth > NESTING_MAX or not _may_be_inlined(function):
+    if depth > NESTING_MAX or not _may_be_inlined(function):
         return None
     try:
         body = _bind_body(st, function)

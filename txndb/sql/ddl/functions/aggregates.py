@@ -37,7 +37,6 @@ value.
 
 
 async def create_aggregate(c: DdlContext, node: CreateAggregate) -> str:
-    c.needs("aggregates", node.pos)
     name = node.signature.name
     said = {option.name: option.value for option in node.options}
     for option in node.options:

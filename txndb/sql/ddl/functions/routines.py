@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.scalar.calls import gives_whole_result, result_type
 from txndb.sql.binder.scalar.overloads import is_determined, visible_functions
@@ -64,7 +63,6 @@ def _invalid(message: str, position: int = 0) -> SqlError:
 
 async def create_routine(c: DdlContext, node: CreateRoutine) -> str:
     """Run CREATE [OR REPLACE] FUNCTION or PROCEDURE."""
-    c.needs("functions", node.pos)
     must_be_here(c.info, node.name)
     schema_id = await schema_for(c, replace(node.name, pos=0))
     arguments = tuple(argument_of(c, formal) for formal in node.formals)
@@ -102,12 +100,7 @@ async def store_routine(c: DdlContext, made: FunctionDesc, *, or_replace: bool) 
     if old is not None and old.body == made.body:  # The same body keeps its results.
         made = replace(made, is_corrected=old.is_corrected, has_corrections_of_22=old.has_corrections_of_22)
     else:
-        version = c.kv.version_in_use
-        made = replace(
-            made,
-            is_corrected=version >= Since.CORRECTED_EXPRESSIONS,
-            has_corrections_of_22=version >= Since.ROW_BETWEEN,
-        )
+        made = replace(made, is_corrected=True, has_corrections_of_22=True)
     if old is not None:
         if not or_replace:
             raise sql_error(

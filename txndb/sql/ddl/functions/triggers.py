@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.scalar.overloads import visible_functions
 from txndb.sql.catalog.acl import lists
 from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, TriggerDesc, ViewDesc
@@ -61,7 +60,6 @@ def without_trigger(owner: Owner, trigger: TriggerDesc) -> Owner:
 
 
 async def create_trigger(c: DdlContext, node: CreateTrigger) -> str:
-    c.needs("triggers", node.pos)
     owner = _relation(c, node.table)
     _check_kind(owner, node)
     c.acl_checker.must_have(owner, lists.TRIGGER)
@@ -99,7 +97,6 @@ def _function(c: DdlContext, name: ast.Name) -> FunctionDesc | None:
     """Return a trigger's function, or None if it is built in."""
     found = next((f for _, f in visible_functions(c.statement(), name.parts) if not f.inputs), None)
     if name.name in TRIGGER_FUNCTIONS and found is None and name.schema in (None, "pg_catalog"):
-        c.needs(f"triggers with {name.name}", name.pos, TRIGGER_FUNCTIONS[name.name])
         return None
     if found is None:
         raise sql_error(SqlState.UNDEFINED_FUNCTION, f"function {name}() does not exist")
@@ -224,7 +221,4 @@ def _switch_foreign_keys(c: DdlContext, table: TableDesc, *, enabled: bool) -> T
         c.acl_checker.must_be_superuser(f'enable or disable the foreign keys of "{table.name}"')
     if enabled or not keys:
         return replace(table, disabled_key_ids=())
-    if c.kv.version_in_use < Since.DISABLED_FOREIGN_KEYS:
-        c.warn("foreign keys stay in force until all members of the cluster run this release")
-        return table
     return replace(table, disabled_key_ids=tuple(sorted({key.id for key in keys})))

@@ -26,7 +26,6 @@ from txndb.encoding.locations import IndexLocation
 from txndb.errors import InternalError, RetryError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.ranges import api
-from txndb.releases.versions import Since
 from txndb.resources.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
 from txndb.resources.pool import Pool
 from txndb.sql.binder.modify.dml import default_of
@@ -460,8 +459,7 @@ async def rewrite_table(
         await each_row(c, source, fill)
         await entries.check_remaining()
         c.discard(old, *old.all_indexes)
-        if c.kv.version_in_use >= Since.LOGICAL_REPLICATION:
-            await _hide_rewrite_from_slots(c, old, new, writer)
+        await _hide_rewrite_from_slots(c, old, new, writer)
     return entries.row_count, entries.primary_key_bytes
 
 

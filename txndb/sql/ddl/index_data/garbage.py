@@ -8,8 +8,6 @@ are empty. Index ids are never reused.
 
 An index with few rows is retired too if its old versions take much space, so that a superuser can give them up
 (`txndb.cluster.housekeeping.purge`), or if a full disk refuses the deletions.
-
-Before cluster version 7, a large index is deleted key by key too, in chunks.
 """
 
 from __future__ import annotations
@@ -21,7 +19,6 @@ from typing import Final, NamedTuple
 from txndb.encoding.locations import IndexLocation
 from txndb.errors import DiskFullError, LockTimeoutError, RetryError
 from txndb.primitives.ids import Timestamp, make_timestamp
-from txndb.releases.versions import Since
 from txndb.sql.catalog.store import garbage_span, parse_garbage_key
 from txndb.txn.api import KV, Lock, ReadView, Txn
 from txndb.txn.run import run
@@ -186,29 +183,22 @@ async def _collect_batch(kv: KV, batch: list[_DueRow]) -> list[int | None]:
 
 
 async def _collect_chunk(kv: KV, txn: Txn, row_key: bytes, row: bytes, *, is_large: bool) -> int:
-    """Delete one chunk of the dropped index that the garbage row `row_key` names, and return the number of keys
-    deleted.
+    """Delete the dropped index that the garbage row `row_key` names, and that row. Return the number of keys deleted.
 
-    After the last chunk, the garbage row is deleted too. An index that is large or fills a whole chunk is marked for
-    range deletion instead, if the cluster version allows. Otherwise the row records where the next chunk begins, so
-    that the next scan skips the tombstones.
+    An index that is large or fills a whole chunk is marked for range deletion instead.
     """
     index = parse_garbage_key(row_key)
     keys: list[bytes] = []
-    can_retire = kv.version_in_use >= Since.RANGE_DELETIONS
-    retires = can_retire and is_large and _retired_at(row) is None
+    retires = is_large and _retired_at(row) is None
     if not retires:
-        keys = await _first_keys(
-            txn, index, row if row.startswith(index.prefixes) else b"", GARBAGE_CHUNK_KEYS
-        )
-    if not retires and len(keys) < GARBAGE_CHUNK_KEYS:
-        txn.delete(row_key)
-    elif can_retire:
+        # Before cluster version 7, the row recorded how far the deletion had come.
+        lowest = row if row.startswith(index.prefixes) else b""
+        keys = await _first_keys(txn, index, lowest, GARBAGE_CHUNK_KEYS)
+    if retires or len(keys) >= GARBAGE_CHUNK_KEYS:
         # The DDL has finished its commit wait, because its lock is gone. So a new timestamp is above its own.
         txn.put(row_key, _RETIRED + kv.snapshot().fix().to_bytes(8, "big"))
-        keys = []
-    else:
-        txn.put(row_key, keys[-1])
+        return 0
+    txn.delete(row_key)
     for key in keys:
         txn.delete(key)
     return len(keys)

@@ -14,7 +14,6 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.modify.dml import guarded_by_predicates
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.definitions import Definition
@@ -39,7 +38,6 @@ def add_index_column(
     c: DdlContext, table: TableDesc, expr: ast.Expr, bound: Expr, clause: str
 ) -> tuple[TableDesc, int]:
     """Return the table with a hidden column for an expression, and the column's position."""
-    c.needs("indexes over expressions, and partial ones,", expr.pos)
     type_ = BOOL if bound.type.oid == UNKNOWN.oid else bound.type
     if (element_of(type_) or type_).category == "P":
         raise sql_error(SqlState.INVALID_TABLE_DEFINITION, f"an index expression has pseudo-type {type_}")
@@ -49,8 +47,8 @@ def add_index_column(
         hidden=True,
         generated=definition,
         fields=stored_fields(c.catalog, type_.oid),
-        virtual=c.kv.version_in_use >= Since.VIRTUAL_INDEX_COLUMNS,
-        has_routine_collations=c.kv.version_in_use >= Since.ROUTINE_COLLATIONS,
+        virtual=True,
+        has_routine_collations=True,
     )
     return replace(table, columns=(*table.columns, made), next_position=made.position + 1), made.position
 
@@ -112,8 +110,7 @@ def bind_index_columns(c: DdlContext, table: TableDesc, indexes: Sequence[IndexD
         )
         for column in filter(holds_index_expression, table.columns)
     }
-    if c.kv.version_in_use >= Since.RESOLVED_DEFINITIONS:
-        bound = guarded_by_predicates(table, bound)
+    bound = guarded_by_predicates(table, bound)
     return {at: bound[at] for index in indexes for at in index.inputs if at in bound}
 
 

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql import types
 from txndb.sql.catalog.acl.checker import denied
 from txndb.sql.catalog.acl.lists import REFERENCES
@@ -44,16 +43,12 @@ async def add_foreign_key(
     no effect in a table that is being created, and so is `empty`.
 
     The referenced table does not change, so foreign keys to it can be created side by side (rule D10)."""
-    c.needs("foreign keys", node.pos)
     parent = _parent(c, table, node)
     columns = [_column(table, name) for name in node.columns]
     referenced = _referenced(parent, node)
     if not c.acl_checker.has_columns(parent, REFERENCES, [column.position for column in referenced]):
         raise denied(parent)
     _check_columns(parent, node, name, columns, referenced)
-    index = parent.referenced_index([column.position for column in referenced], node.has_period)
-    if index is not None and parent.referenced_columns(index) != index.columns:
-        c.needs("foreign keys to indexes with a COLLATE clause", node.pos, Since.COLLATED_REFERENCES)
     deleted = tuple(_column(table, column).position for column in dict.fromkeys(node.delete_columns))
     for position in deleted:
         if position not in [column.position for column in columns]:

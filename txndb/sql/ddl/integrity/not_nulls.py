@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import ColumnDesc, NotNullDesc, TableDesc, recorded
 from txndb.sql.catalog.not_nulls import not_null_column, with_stored_not_nulls
 from txndb.sql.catalog.snapshot import Catalog
@@ -70,7 +69,6 @@ def with_not_null_changed(c: DdlContext, table: TableDesc, column_name: str, **c
 
 
 def rename_not_null(c: DdlContext, table: TableDesc, column_name: str, new_name: str) -> TableDesc:
-    c.needs("names of NOT NULL constraints", version=Since.POSTGRES_18_OBJECTS)
     _refuse_name(c, table, new_name)
     return with_not_null_changed(c, table, column_name, name=new_name)
 

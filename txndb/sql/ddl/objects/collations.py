@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.scalar.collations import find_collation, user_collation
 from txndb.sql.binder.scope import must_be_here, target_schema_id
 from txndb.sql.catalog.descriptors import CollationDesc, ColumnDesc, TableDesc, TypeDesc
@@ -29,7 +28,6 @@ from txndb.sql.types.collations import (
     icu_locale,
 )
 from txndb.sql.types.core import NAME, SqlType, type_by_oid
-from txndb.sql.types.safeguards import QUERY_COLUMN_GATES
 
 T = TypeVar("T", ColumnDesc, TypeDesc)
 _OPTIONS: Final = frozenset(
@@ -38,7 +36,6 @@ _OPTIONS: Final = frozenset(
 
 
 async def create_collation(c: DdlContext, node: CreateCollation) -> str:
-    c.needs("collations", node.pos, Since.COLLATIONS)
     must_be_here(c.info, node.name)
     schema_id = target_schema_id(c.catalog, c.info, node.name)
     name = node.name.name
@@ -168,17 +165,13 @@ def with_collation(c: DdlContext, desc: T, collation: Collation | None) -> T:
     is_plain = collation is None or not (
         collation.locale or collation.id or collation.builtin_locale or default
     )
-    if not is_plain:
-        c.needs("columns with this collation", version=Since.COLLATIONS)
     field = "attcollation" if isinstance(desc, ColumnDesc) else "typcollation"
-    desc = record(c, desc, **{field: collation.oid if collation and is_plain else None})
+    desc = record(desc, **{field: collation.oid if collation and is_plain else None})
     return replace(desc, collation=None if collation is None or is_plain else collation.implicit)
 
 
 def column_for(c: DdlContext, position: int, name: str, type_: SqlType) -> ColumnDesc:
     """Return a column descriptor that can store values of `type_`, with that type's modifier and collation."""
-    if (since := QUERY_COLUMN_GATES.get(type_.oid, 0)) > Since.SCHEMA_OBJECTS:
-        c.needs(f"columns of type {type_.base}", version=since)
     return with_collation(c, ColumnDesc(position, name, type_.oid, type_.typmod), type_.collation)
 
 
@@ -189,5 +182,5 @@ def record_collation_versions(c: DdlContext, before: Catalog) -> None:
             known = {index.id for index in old.all_indexes} if isinstance(old, TableDesc) else ()
             for index in table.all_indexes:
                 if index.id not in known:
-                    table = table.with_index(with_local_key_version(table, index, c.kv.version_in_use))
+                    table = table.with_index(with_local_key_version(table, index))
             c.apply([table])

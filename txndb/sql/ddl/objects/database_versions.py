@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.catalog.definitions import Node, Value, nodes_of
 from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc, column_type
 from txndb.sql.catalog.templates import BUILT_IN_TEMPLATES
@@ -25,30 +24,23 @@ from txndb.sql.types.postgres_versions import BY_MAJOR, DatabaseVersions, Postgr
 VERSION_OPTIONS: Final = frozenset(DatabaseVersions.__struct_fields__)
 
 
-def default_versions(postgres: PostgresVersion, cluster_version: int) -> DatabaseVersions:
+def default_versions(postgres: PostgresVersion, cluster_version: int = 0) -> DatabaseVersions:
     """Return the versions of a database that is created in a compatibility mode."""
-    if cluster_version < Since.REVISED_FUNCTIONS:
-        return DatabaseVersions()
-    versions = DatabaseVersions(function_version=postgres.major, stemmer_version=postgres.major)
-    return _with_unaccent_of_stems(versions, cluster_version)
-
-
-def _with_unaccent_of_stems(versions: DatabaseVersions, cluster_version: int) -> DatabaseVersions:
-    if cluster_version < Since.REVISED_UNACCENT:
-        return versions
-    return replace(versions, unaccent_version=versions.stemmer_version)
+    return DatabaseVersions(
+        function_version=postgres.major, stemmer_version=postgres.major, unaccent_version=postgres.major
+    )
 
 
 def new_versions(c: DdlContext, template: DatabaseDesc | None, given: Mapping[str, str]) -> DatabaseVersions:
     """Return the versions for CREATE DATABASE, from its options, its template and its session's mode."""
     if template is None or (template.name in BUILT_IN_TEMPLATES and not c.catalog.tables(template.id)):
-        return _with_options(c, default_versions(c.info.postgres, c.kv.version_in_use), given)
+        return _with_options(default_versions(c.info.postgres), given)
     return changed_versions(c, template, given)
 
 
 def changed_versions(c: DdlContext, database: DatabaseDesc, given: Mapping[str, str]) -> DatabaseVersions:
     """Return a database's versions with the given options applied, or raise 55000 if its tables forbid that."""
-    versions = _with_options(c, database.versions, given)
+    versions = _with_options(database.versions, given)
     if versions != database.versions and c.catalog.tables(database.id):
         raise sql_error(
             SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
@@ -58,7 +50,7 @@ def changed_versions(c: DdlContext, database: DatabaseDesc, given: Mapping[str, 
     return versions
 
 
-def _with_options(c: DdlContext, versions: DatabaseVersions, given: Mapping[str, str]) -> DatabaseVersions:
+def _with_options(versions: DatabaseVersions, given: Mapping[str, str]) -> DatabaseVersions:
     earlier = versions
     choices = [str(major) for major in BY_MAJOR]
     for name in sorted(VERSION_OPTIONS & given.keys()):
@@ -66,13 +58,7 @@ def _with_options(c: DdlContext, versions: DatabaseVersions, given: Mapping[str,
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"{name} must be {' or '.join(choices)}")
         versions = replace(versions, **{name: int(given[name])})
     if versions.stemmer_version != earlier.stemmer_version and "unaccent_version" not in given:
-        versions = _with_unaccent_of_stems(versions, c.kv.version_in_use)
-    if versions.unaccent_version != DatabaseVersions().unaccent_version:
-        c.needs(
-            f"databases with UNACCENT_VERSION {versions.unaccent_version}", version=Since.REVISED_UNACCENT
-        )
-    if versions != DatabaseVersions():
-        c.needs(f"databases with {versions}", version=Since.REVISED_FUNCTIONS)
+        versions = replace(versions, unaccent_version=versions.stemmer_version)
     return versions
 
 

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, RetryError, sql_error
 from txndb.errors.retry_causes import RetryCause
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import DatabaseDesc, ExtensionDesc, copied, recorded
 from txndb.sql.catalog.large_objects import LargeObjectStore
 from txndb.sql.catalog.parameters import boolean, locale_encoding
@@ -80,14 +79,12 @@ async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
             )
     if "oid" in given:
         c.warn(warning("definitions", "oid", "OID"))
-    made = _with_access(c, _with_locale(c, DatabaseDesc(await c.new_oid(), node.name, role.id), given), given)
+    made = _with_access(_with_locale(c, DatabaseDesc(await c.new_oid(), node.name, role.id), given), given)
     made = replace(made, versions=new_versions(c, template, given))
     if template is None:
         c.apply([made])
-    elif c.kv.version_in_use >= Since.TEMPLATE_COPIES:
-        await _create_from_template(c, template, made, given)
     else:
-        await _create_from_empty_template(c, template, made)
+        await _create_from_template(c, template, made, given)
     return "CREATE DATABASE"
 
 
@@ -123,7 +120,7 @@ async def _create_from_template(
         )
     if _COLLATION_OPTIONS.isdisjoint(given):
         inherited = dict(copied(template.recorded, *_LOCALE_COLUMNS)) | recorded(database, "datctype")
-        database = record(c, replace(database, collation=template.collation), **inherited)
+        database = record(replace(database, collation=template.collation), **inherited)
     elif database.collation != template.collation and not is_empty:
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE,
@@ -148,11 +145,8 @@ def _has_taken_a_built_in_name(c: DdlContext, template: DatabaseDesc) -> bool:
 
 
 async def _create_from_empty_template(c: DdlContext, template: DatabaseDesc, database: DatabaseDesc) -> None:
-    """Create a database with its template's extensions. Before `Since.TEMPLATE_COPIES`, refuse other contents."""
-    contents = c.catalog.dependents(template.id)
-    extensions = [one for one in contents if isinstance(one, ExtensionDesc)]
-    if len(extensions) < len(contents):
-        c.needs("copies of a template database", version=Since.TEMPLATE_COPIES)
+    """Create a database with its template's extensions."""
+    extensions = [one for one in c.catalog.dependents(template.id) if isinstance(one, ExtensionDesc)]
     c.apply([database])
     for extension in extensions:
         c.apply([replace(extension, id=await c.new_oid(), database_id=database.id, listed=False)])
@@ -160,11 +154,7 @@ async def _create_from_empty_template(c: DdlContext, template: DatabaseDesc, dat
 
 async def store_template(c: DdlContext, name: str) -> None:
     """Store `template0` or `template1` as an ordinary database, unless there is one of that name."""
-    if (
-        name in BUILT_IN_TEMPLATES
-        and c.kv.version_in_use >= Since.RECORDED_OPTIONS
-        and not c.catalog.database(name)
-    ):
+    if name in BUILT_IN_TEMPLATES and not c.catalog.database(name):
         c.apply([replace(BUILT_IN_TEMPLATES[name], id=await c.new_oid())])
 
 
@@ -203,20 +193,19 @@ def _with_locale(c: DdlContext, database: DatabaseDesc, given: dict[str, str]) -
             SqlState.INVALID_OBJECT_DEFINITION, "ICU locale cannot be specified unless locale provider is ICU"
         )
     if name_in_builtin := _builtin_locale_of(given):
-        database = record(c, database, datlocprovider="b", daticulocale=name_in_builtin)
+        database = record(database, datlocprovider="b", daticulocale=name_in_builtin)
         locale = ""
-    if locale and not is_icu and (c.kv.version_in_use < Since.COLLATIONS or not icu.is_installed()):
+    if locale and not is_icu and not icu.is_installed():
         c.warn(warning("definitions", "locale", f'locale "{collate}"'))
     elif locale:
-        c.needs("databases with an ICU locale", version=Since.COLLATIONS)
         with_rules = icu.with_rules(locale, given.get("icu_rules"))
         database = replace(database, collation=replace(DEFAULT, locale=with_rules))
     if is_icu:
         database = record(
-            c, database, datlocprovider="i", daticulocale=locale, daticurules=given.get("icu_rules")
+            database, datlocprovider="i", daticulocale=locale, daticurules=given.get("icu_rules")
         )
     if encoding.name == "UTF8":
-        return record(c, database, datcollate=collate or None, datctype=ctype or None)
+        return record(database, datcollate=collate or None, datctype=ctype or None)
     if given.get("template") != TEMPLATE0:
         message = f"new encoding ({encoding.name}) is incompatible with the encoding of the template database (UTF8)"
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message)
@@ -243,27 +232,23 @@ def _builtin_locale_of(given: dict[str, str]) -> str:
     return builtin_locale(name)
 
 
-def _with_access(c: DdlContext, database: DatabaseDesc, given: dict[str, str]) -> DatabaseDesc:
+def _with_access(database: DatabaseDesc, given: dict[str, str]) -> DatabaseDesc:
     """Apply the options ALLOW_CONNECTIONS, IS_TEMPLATE and CONNECTION LIMIT of CREATE or ALTER DATABASE."""
     for name, column in (("allow_connections", "datallowconn"), ("is_template", "datistemplate")):
         if name in given:
             if boolean(given[name]) is None:
                 raise sql_error(SqlState.SYNTAX_ERROR, f"{name} requires a Boolean value")
-            database = record(c, database, **{column: boolean(given[name])})
+            database = record(database, **{column: boolean(given[name])})
     if (limit := given.get("connection_limit")) is not None:
         if not limit.removeprefix("-").isdecimal() or len(limit) > 10 or int(limit) >= 2**31:
             raise sql_error(SqlState.SYNTAX_ERROR, "connection_limit requires an integer value")
         if int(limit) < -1:
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"invalid connection limit: {limit}")
-        database = record(c, database, datconnlimit=int(limit))
-    if c.kv.version_in_use < Since.RECORDED_OPTIONS:
-        for name in sorted(given.keys() & _ALTERABLE):
-            c.warn(f"{name.upper()} has no effect before all members of the cluster run this release")
+        database = record(database, datconnlimit=int(limit))
     return database
 
 
 async def alter_database(c: DdlContext, node: ast.AlterDatabase) -> str:
-    c.needs("changes of a database's options", node.pos, Since.RECORDED_OPTIONS)
     defaults = {"allow_connections": "true", "connection_limit": "-1", "is_template": "false"}
     defaults |= dict.fromkeys(VERSION_OPTIONS, str(c.info.postgres.major))
     given = given_options(node.options, _ALTERABLE | VERSION_OPTIONS)
@@ -273,7 +258,7 @@ async def alter_database(c: DdlContext, node: ast.AlterDatabase) -> str:
     if database.id == c.info.database_id and boolean(given.get("allow_connections", "")) is False:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "cannot disallow connections for current database")
     database = replace(database, versions=changed_versions(c, database, given))
-    c.apply([_with_access(c, database, given)])
+    c.apply([_with_access(database, given)])
     return "ALTER DATABASE"
 
 

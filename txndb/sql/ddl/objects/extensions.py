@@ -6,7 +6,6 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ExtensionDesc, TypeDesc
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.objects.types import new_type_place
@@ -28,13 +27,6 @@ def _schema_id(c: DdlContext, name: str) -> int:
     return PG_CATALOG_OID if name == "pg_catalog" else c.find_schema(name).id
 
 
-def _installable_versions(c: DdlContext, available: Extension) -> tuple[str, ...]:
-    """Return an extension's versions. Older nodes could not update one of the newer versions."""
-    if c.kv.version_in_use < Since.POSTGRES_18_OBJECTS:
-        return available.versions
-    return available.versions_in(c.info.postgres)
-
-
 async def create_extension(c: DdlContext, node: ast.CreateExtension) -> str:
     available = EXTENSIONS.get(node.name)
     if available is None:
@@ -43,14 +35,9 @@ async def create_extension(c: DdlContext, node: ast.CreateExtension) -> str:
     if c.catalog.extension(c.info.database_id, node.name):
         c.duplicate(SqlState.DUPLICATE_OBJECT, f'extension "{node.name}"', node.if_not_exists)
         return "CREATE EXTENSION"
-    c.needs(
-        "extensions" if available.since == Since.SCHEMA_OBJECTS else f'"{node.name}"',
-        node.pos,
-        available.since,
-    )
     if not available.trusted:
         c.acl_checker.must_be_superuser(f'create extension "{node.name}"')
-    versions = _installable_versions(c, available)
+    versions = available.versions_in(c.info.postgres)
     version = versions[-1] if node.version is None else node.version
     if version not in versions:
         message = (
@@ -94,7 +81,7 @@ async def update_extension(c: DdlContext, node: ast.UpdateExtension) -> str:
     found = find_extension(c, node.name)
     assert found is not None
     available = EXTENSIONS[found.name]
-    versions = _installable_versions(c, available)
+    versions = available.versions_in(c.info.postgres)
     if found.version not in versions:  # A session that behaves as a newer PostgreSQL has installed it.
         versions += (found.version,)
     version = versions[-1] if node.version is None else node.version
@@ -118,7 +105,6 @@ def move_extension(c: DdlContext, node: ast.Rename) -> None:
     if not EXTENSIONS[found.name].is_relocatable and schema_id != found.schema_id:
         raise FeatureNotSupportedError(f'extension "{found.name}" does not support SET SCHEMA')
     if schema_id != found.schema_id:
-        c.needs("extensions outside the schema public", node.pos, Since.EXTENSION_OBJECTS)
         _check_member_schema(EXTENSIONS[found.name], schema_id)
         c.apply([replace(found, schema_id=schema_id)])
         for member in c.catalog.users_of(found.database_id, found.name):

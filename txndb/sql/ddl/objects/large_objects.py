@@ -9,10 +9,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.releases.versions import Since
 from txndb.sql.catalog.acl.lists import with_owner
 from txndb.sql.catalog.descriptors import RoleDesc
-from txndb.sql.catalog.large_objects import LargeObject, LargeObjectStore, undefined_large_object
+from txndb.sql.catalog.large_objects import LargeObject, LargeObjectStore
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.parse import ast
 
@@ -21,8 +20,6 @@ DEPENDENTS_LISTED_MAX: Final = 100
 
 async def lock_large_object(c: DdlContext, name: ast.Name) -> LargeObject:
     """Lock the large object that a statement names in order to change it. Raise 42704 if there is none."""
-    if c.kv.version_in_use < Since.LARGE_OBJECTS:
-        raise undefined_large_object(int(name.name))
     c.has_changed_large_objects = True
     return await LargeObjectStore(c.database).lock(c.txn, int(name.name))
 
@@ -51,8 +48,7 @@ async def large_object_dependencies(c: DdlContext, role: RoleDesc) -> list[str]:
     The scans lock what they read, so that no other transaction gives the role an object before this one ends.
     """
     reasons: list[str] = []
-    databases = c.catalog.tracking(None).databases() if c.kv.version_in_use >= Since.LARGE_OBJECTS else ()
-    for database in databases:
+    for database in c.catalog.tracking(None).databases():
         async for large_object in LargeObjectStore(database).naming_roles(c.txn, (role.id,)):
             if database.id != c.info.database_id:
                 reasons.append(f"objects in database {database.name}")

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.scope import must_be_here, target_schema_id
 from txndb.sql.catalog.descriptors import (
     PG_CATALOG_OID,
@@ -67,8 +66,6 @@ def _find_oid(c: DdlContext, kind: str, name: ast.Name) -> int:
         if name.schema not in (None, "pg_catalog"):
             c.find_schema(name.parts[-2])
         raise undefined_search_object(kind, name.parts)
-    if oid in ESTONIAN_OIDS:
-        c.needs("text search objects for Estonian", name.pos, Since.ESTONIAN)
     return oid
 
 
@@ -95,12 +92,10 @@ def find_search_object(c: DdlContext, kind: ObjectKind, name: ast.Name) -> Searc
     return stored
 
 
-def _check_schema(c: DdlContext, schema_id: int, position: int) -> None:
+def _check_schema(c: DdlContext, schema_id: int) -> None:
     """Keep `pg_catalog` to superusers, because its objects hide those of every search path."""
-    if schema_id == PG_CATALOG_OID:
-        if not c.acl_checker.superuser:
-            raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, "permission denied for schema pg_catalog")
-        c.needs("text search objects in pg_catalog", position, Since.SEARCH_OBJECTS_IN_CATALOG)
+    if schema_id == PG_CATALOG_OID and not c.acl_checker.superuser:
+        raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, "permission denied for schema pg_catalog")
 
 
 def _is_taken(c: DdlContext, kind: str, name: str, schema_id: int) -> bool:
@@ -110,11 +105,10 @@ def _is_taken(c: DdlContext, kind: str, name: str, schema_id: int) -> bool:
 
 
 async def create_object(c: DdlContext, node: CreateSearchObject) -> str:
-    c.needs("text search configurations and dictionaries", node.pos, Since.SEARCH_OBJECTS)
     must_be_here(c.info, node.name)
     is_in_catalog = node.name.schema == "pg_catalog"
     schema_id = PG_CATALOG_OID if is_in_catalog else target_schema_id(c.catalog, c.info, node.name)
-    _check_schema(c, schema_id, node.pos)
+    _check_schema(c, schema_id)
     place = c.info.database_id, schema_id, node.name.name
     made: SearchDesc
     if node.kind == ObjectKind.SEARCH_CONFIGURATION:
@@ -122,7 +116,7 @@ async def create_object(c: DdlContext, node: CreateSearchObject) -> str:
     else:
         options = tuple((one.name, str(one.as_name())) for one in node.options if one.name != "template")
         made = SearchDictionaryDesc(0, *place, _template(node.options), options)
-        _check_options(c, made, node.pos)
+        _check_options(made, node.pos)
     kind = SEARCH_KINDS[node.kind]
     if _is_taken(c, kind, made.name, schema_id):
         # PostgreSQL reports this as a violation of its catalog's index, and scripts catch that error.
@@ -137,7 +131,7 @@ def rename_search_object(c: DdlContext, node: ast.Rename) -> None:
     if node.schema:
         name = stored.name
         schema_id = PG_CATALOG_OID if node.new == "pg_catalog" else c.find_schema(node.new).id
-    _check_schema(c, schema_id, node.pos)
+    _check_schema(c, schema_id)
     stays = node.schema and schema_id == stored.schema_id
     if not stays and _is_taken(c, SEARCH_KINDS[node.kind], name, schema_id):
         raise sql_error(SqlState.DUPLICATE_OBJECT, f'{stored.KIND.name} "{name}" already exists')
@@ -163,7 +157,7 @@ def _template(options: Sequence[DefinitionOption]) -> str:
     return name.name
 
 
-def _check_options(c: DdlContext, dictionary: SearchDictionaryDesc, position: int) -> None:
+def _check_options(dictionary: SearchDictionaryDesc, position: int) -> None:
     template = dictionary.template
     names = [name for name, _ in dictionary.options]
     for name, value in dictionary.options:
@@ -176,8 +170,6 @@ def _check_options(c: DdlContext, dictionary: SearchDictionaryDesc, position: in
         if name == "language" and value.lower() not in (*LANGUAGES, "porter"):
             message = f'no Snowball stemmer available for language "{value}" and encoding "UTF8"'
             raise sql_error(SqlState.UNDEFINED_OBJECT, message)
-        if (name, value.lower()) == ("language", "estonian"):
-            c.needs("text search objects for Estonian", version=Since.ESTONIAN)
         if name in _BUILT_IN_FILES and value not in _BUILT_IN_FILES[name]:
             raise FeatureNotSupportedError(
                 f'{name} = "{value}" is not supported, because it names a file on the server',
@@ -198,7 +190,7 @@ async def alter_dictionary(c: DdlContext, node: AlterSearchDictionary) -> str:
         if option.value is not None:
             options[option.name] = str(option.as_name())
     changed = replace(stored, options=tuple(options.items()))
-    _check_options(c, changed, node.pos)
+    _check_options(changed, node.pos)
     c.apply([changed])
     return "ALTER TEXT SEARCH DICTIONARY"
 

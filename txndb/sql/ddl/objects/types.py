@@ -10,12 +10,10 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.scope import must_be_here, target_schema_id
 from txndb.sql.catalog.descriptors import EnumLabel, TypeDesc
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.parse import ast
-from txndb.sql.types.core import type_owner
 
 LABEL_BYTES_MAX = 63
 GAP = 1 << 32
@@ -33,7 +31,6 @@ def new_type_place(c: DdlContext, name: ast.Name) -> tuple[int, int, str]:
 
 
 async def create_enum(c: DdlContext, node: ast.CreateEnum) -> str:
-    c.needs("types", node.pos)
     place = new_type_place(c, node.name)
     for at, label in enumerate(node.labels):
         _check_label(label)
@@ -45,19 +42,8 @@ async def create_enum(c: DdlContext, node: ast.CreateEnum) -> str:
             )
     labels = tuple(EnumLabel(at * GAP, label) for at, label in enumerate(node.labels, 1))
     enum = TypeDesc(await c.new_oid(), *place, labels)
-    check_type_id(enum)
     c.apply([c.owned(enum)])
     return "CREATE TYPE"
-
-
-def check_type_id(made: TypeDesc) -> None:
-    """Raise 54000 if a new type's id is so high that its oid would be taken for another kind of type."""
-    if type_owner(made.oid) != made.id:
-        raise sql_error(
-            SqlState.PROGRAM_LIMIT_EXCEEDED,
-            "the cluster has run out of oids for this kind of type",
-            hint=f"Oids are used again from cluster version {Since.STABLE_OIDS} on.",
-        )
 
 
 def _check_label(label: str) -> None:

@@ -80,7 +80,6 @@ async def join_parents(
 
 
 async def _link(c: DdlContext, parent: TableDesc, child: TableDesc, values: ForValues | None) -> None:
-    c.needs("partitions and children of tables")
     if parent.id in child.parent_ids or parent.id in [one.id for one in hierarchy_of(c.catalog, child)]:
         raise sql_error(
             SqlState.DUPLICATE_TABLE,

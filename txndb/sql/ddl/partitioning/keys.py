@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.modify.dml import bind_default
 from txndb.sql.binder.scalar.expressions import start_of
 from txndb.sql.catalog.descriptors import (
@@ -42,7 +41,6 @@ KEY_PARTS_MAX: Final = 32
 
 def partitioned(c: DdlContext, table: TableDesc, node: PartitionBy) -> TableDesc:
     """Return the new table with its partition strategy and key."""
-    c.needs("partitioned tables", node.pos)
     if node.strategy not in ("range", "list", "hash"):
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE, f'unrecognized partitioning strategy "{node.strategy}"'
@@ -90,8 +88,6 @@ def _key_part(c: DdlContext, table: TableDesc, element: ast.IndexElement, strate
         raise FeatureNotSupportedError(
             f"partitioning by {strategy} of {type_} is not supported", position=element.pos
         )
-    if type_.ordering:
-        c.needs("partition keys with this collation", element.pos, Since.COLLATIONS)
     column = bound.name if isinstance(bound, Col) else ""
     return KeyPart(
         define_over(c.statement(), table, expr, what),

@@ -40,7 +40,7 @@ def _usable(c: DdlContext, found: TablespaceDesc) -> Group:
 def in_tablespace(c: DdlContext, table: TableDesc, tablespace: str) -> TableDesc:
     """Return the table's descriptor in the named tablespace. This moves no rows."""
     if tablespace == REFERENCE_TABLESPACE:
-        return as_reference_table(c, table)
+        return as_reference_table(table)
     return replace(table, group=named_group(c, tablespace), is_reference=False)
 
 
@@ -56,7 +56,7 @@ def in_first_tablespace(
     if found is None and not c.catalog.is_temporary(table):
         default = c.info.parameters.show("default_tablespace") if c.info.parameters else ""
         if default == REFERENCE_TABLESPACE:
-            return as_reference_table(c, table)
+            return as_reference_table(table)
         found = c.catalog.tablespace(default) if default else None
     return replace(table, group=_usable(c, found)) if isinstance(found, TablespaceDesc) else table
 

@@ -5,17 +5,15 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError
-from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 
 
-def as_reference_table(c: DdlContext, table: TableDesc) -> TableDesc:
+def as_reference_table(table: TableDesc) -> TableDesc:
     """Return the table as a reference table. Its version is new, because nodes may have cached an earlier one."""
     if table.is_reference:
         return table
-    c.needs("reference tables", version=Since.REFERENCE_TABLES)
     return replace(table, group=None, is_reference=True, reference_version=table.reference_version + 1)
 
 

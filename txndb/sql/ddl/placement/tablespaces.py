@@ -11,7 +11,6 @@ from txndb.encoding.keys import GROUP_INDEX_ID
 from txndb.encoding.locations import IndexLocation
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, Descriptor, TablespaceDesc
 from txndb.sql.catalog.parameters import STORAGE_PARAMETERS
 from txndb.sql.catalog.tablespaces import (
@@ -41,7 +40,6 @@ async def create_tablespace(c: DdlContext, node: CreateTablespace) -> str:
             "a tablespace cannot have a location",
             hint="A tablespace is a group of co-located tables. Use CONFIGURE ZONE to choose its nodes.",
         )
-    c.needs("tablespaces", node.pos, Since.GROUPS)
     if node.name == REFERENCE_TABLESPACE:
         _accept_reference_tablespace(c, node)
         return "CREATE TABLESPACE"

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import PUBLISHED_ACTIONS, PublicationDesc, PublishedSchema, SchemaDesc
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.ddl.context import DdlContext
@@ -41,7 +40,6 @@ def _check_name_free(c: DdlContext, name: str) -> None:
 
 
 async def create_publication(c: DdlContext, node: CreatePublication) -> str:
-    c.needs("publications", node.pos, Since.LOGICAL_REPLICATION)
     if node.all_tables:
         c.acl_checker.must_be_superuser("create FOR ALL TABLES publication")
     _check_name_free(c, node.name)

@@ -138,7 +138,7 @@ async def _alter_index(c: DdlContext, node: ast.AlterTable) -> bool:
             and action.column is None
             and (action.tablespace is not None or not table.strategy)
         ):
-            index = with_parameters(c, index, action)
+            index = with_parameters(index, action)
         else:
             raise sql_error(
                 SqlState.WRONG_OBJECT_TYPE, f'this action cannot be performed on index "{index.name}"'
@@ -193,7 +193,6 @@ async def _rename_column(c: DdlContext, table: TableDesc, action: ast.RenameColu
 
 
 async def _row_security(c: DdlContext, table: TableDesc, action: RowSecurity) -> TableDesc:
-    c.needs("row-level security", action.pos)
     if table.query:
         raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{table.name}" is not a table')
     if action.force:

@@ -25,8 +25,8 @@ async def set_options(c: DdlContext, table: TableDesc, action: ast.SetOptions) -
     if action.tablespace is not None:
         return await _set_tablespace(c, table, action.tablespace)
     if action.column is None:
-        return with_parameters(c, table, action)
-    return table.with_column(with_parameters(c, column_of(table, action.column), action))
+        return with_parameters(table, action)
+    return table.with_column(with_parameters(column_of(table, action.column), action))
 
 
 async def _set_tablespace(c: DdlContext, table: TableDesc, tablespace: str) -> TableDesc:
@@ -51,12 +51,12 @@ async def set_column_property(c: DdlContext, table: TableDesc, action: ast.SetCo
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"statistics target {value} is too low")
         if value > _STATISTICS_MAX:
             c.warn(f"lowering statistics target to {_STATISTICS_MAX}", SqlState.INVALID_PARAMETER_VALUE)
-        return table.with_column(record(c, column, attstattarget=min(value, _STATISTICS_MAX)))
-    return table.with_column(with_column_storage(c, column, action.name, value))
+        return table.with_column(record(column, attstattarget=min(value, _STATISTICS_MAX)))
+    return table.with_column(with_column_storage(column, action.name, value))
 
 
 async def set_access_method(c: DdlContext, table: TableDesc, action: ast.SetAccessMethod) -> TableDesc:
-    return with_storage(c, record(c, table, relam=None), ast.Storage(method=action.method))
+    return with_storage(c, record(table, relam=None), ast.Storage(method=action.method))
 
 
 async def set_persistence(c: DdlContext, table: TableDesc, action: ast.SetPersistence) -> TableDesc:
@@ -83,8 +83,8 @@ async def set_persistence(c: DdlContext, table: TableDesc, action: ast.SetPersis
     if table.strategy:
         return table  # as in PostgreSQL 15
     owned = (one for one in c.catalog.dependents(table.id) if isinstance(one, SequenceDesc))
-    c.apply([with_persistence(c, one, action.persistence) for one in owned])
-    return with_persistence(c, table, action.persistence)
+    c.apply([with_persistence(one, action.persistence) for one in owned])
+    return with_persistence(table, action.persistence)
 
 
 def clustering_index(table: TableDesc, name: str | None) -> IndexDesc | None:
@@ -101,7 +101,7 @@ async def cluster_on(c: DdlContext, table: TableDesc, action: ast.ClusterOn) -> 
         raise FeatureNotSupportedError(
             f'cannot mark an index of the partitioned table "{table.name}" as clustered'
         )
-    return _with_mark(c, table, index, "indisclustered")
+    return _with_mark(table, index, "indisclustered")
 
 
 async def replica_identity(c: DdlContext, table: TableDesc, action: ast.ReplicaIdentity) -> TableDesc:
@@ -118,7 +118,7 @@ async def replica_identity(c: DdlContext, table: TableDesc, action: ast.ReplicaI
             )
         if not all(column.not_null for column in columns):
             raise sql_error(SqlState.WRONG_OBJECT_TYPE, message, detail="One of its columns is nullable.")
-    return record(c, _with_mark(c, table, index, "indisreplident"), relreplident=action.kind[0].lower())
+    return record(_with_mark(table, index, "indisreplident"), relreplident=action.kind[0].lower())
 
 
 def _index(table: TableDesc, name: str | None) -> IndexDesc | None:
@@ -128,8 +128,8 @@ def _index(table: TableDesc, name: str | None) -> IndexDesc | None:
     return found
 
 
-def _with_mark(c: DdlContext, table: TableDesc, chosen: IndexDesc | None, mark: str) -> TableDesc:
+def _with_mark(table: TableDesc, chosen: IndexDesc | None, mark: str) -> TableDesc:
     """Return the table with the boolean option `mark` set on the chosen index and cleared on its other indexes."""
     for index in table.named_indexes:
-        table = table.with_index(record(c, index, **{mark: index is chosen or None}))
+        table = table.with_index(record(index, **{mark: index is chosen or None}))
     return table

@@ -201,7 +201,6 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
         await alter_owned(c, old.sequence_id, ast.SequenceOptions(type=action.type))
     new = replace(old, type_oid=oid, typmod=typmod, domain_id=domain_id, fields=stored_fields(c.catalog, oid))
     new = record(
-        c,
         with_collation(c, new, named_collation(c, action.collation, oid)),
         attstorage=None,
         attcompression=None,

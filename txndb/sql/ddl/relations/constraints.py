@@ -75,7 +75,6 @@ async def _add_check(c: DdlContext, table: TableDesc, node: ast.Check) -> TableD
     elif node.valid:
         await test_check(c, table, check)
     else:
-        c.needs("constraints that are NOT VALID", node.pos)
         check = replace(check, valid=False)
     return replace(table, checks=(*table.checks, check))
 

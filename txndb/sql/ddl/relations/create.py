@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.modify.dml import next_value
 from txndb.sql.binder.scalar.coerce import resolve_type_name
 from txndb.sql.binder.scalar.domains import find_domain
@@ -16,7 +15,6 @@ from txndb.sql.catalog.acl.lists import SELECT
 from txndb.sql.catalog.descriptors import (
     INDEX_COMMENT,
     INDEX_DEFINITION,
-    ROWID,
     CheckDesc,
     ColumnDesc,
     IndexDesc,
@@ -52,7 +50,7 @@ from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.types.core import INT2, INT4, INT8, INTEGER_OIDS
-from txndb.sql.types.safeguards import is_storable, stored_since
+from txndb.sql.types.safeguards import is_storable
 
 SERIAL = {"serial": INT4.oid, "bigserial": INT8.oid, "smallserial": INT2.oid}
 SERIAL |= {f"serial{one.length}": one.oid for one in (INT2, INT4, INT8)}
@@ -131,8 +129,7 @@ class _TableBuilder:
             return self.position(column.name)
         position = _UNPLACED + len(self.index_columns)
         draft = draft_of(self.c.catalog, column.generated, source)
-        virtual = self.c.kv.version_in_use >= Since.VIRTUAL_INDEX_COLUMNS
-        self.index_columns.append(replace(column, position=position, generated=draft, virtual=virtual))
+        self.index_columns.append(replace(column, position=position, generated=draft, virtual=True))
         return position
 
     def position(self, column: str, at: int = 0) -> int:
@@ -214,8 +211,8 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
             raise sql_error(
                 SqlState.DUPLICATE_OBJECT, f'constraint "{check.name}" for relation "{name}" already exists'
             )
-    made = with_persistence(c, _finish(table), node.persistence)
-    c.apply([made, *(with_persistence(c, one, node.persistence) for one in table.sequences)])
+    made = with_persistence(_finish(table), node.persistence)
+    c.apply([made, *(with_persistence(one, node.persistence) for one in table.sequences)])
     for sequence in table.sequences:
         await restart_new(c, sequence, table.sequence_options[sequence.id])
     made = with_drafts_defined(c, made)
@@ -248,8 +245,6 @@ def storable_type(c: DdlContext, node: ast.TypeName) -> tuple[int, int, bool]:
     type_ = resolve_type_name(c.statement(), node)
     if not is_storable(type_):
         raise FeatureNotSupportedError(f"columns of type {type_} are not supported yet", position=node.pos)
-    if type_.element or stored_since(type_) > 1:
-        c.needs(f"columns of type {type_.base}", node.pos, max(stored_since(type_), Since.SCHEMA_OBJECTS))
     return type_.oid, type_.typmod, False
 
 
@@ -300,8 +295,6 @@ def make_column(
         raise sql_error(
             SqlState.DUPLICATE_COLUMN, f'column name "{definition.name}" conflicts with a system column name'
         )
-    if definition.name == ROWID:
-        c.needs("a column called rowid", definition.pos)
     oid, typmod, serial, domain_id = type_of_column(c, definition.type)
     is_virtual = False
     of = f'column "{definition.name}" of table "{table_name}"'
@@ -316,7 +309,6 @@ def make_column(
             said = not constraint.negated
         elif isinstance(constraint, ast.Generated):
             if constraint.expr is not None:
-                c.needs("generated columns", constraint.pos)
                 # Earlier releases stored such a column, and programs rely on that, for example to index it.
                 is_virtual = constraint.is_virtual and c.info.postgres.has_virtual_columns
                 if constraint.is_virtual and not is_virtual:
@@ -346,7 +338,7 @@ def make_column(
     made = with_collation(c, made, named_collation(c, definition.collation, oid))
     for name, value in (("STORAGE", definition.storage), ("COMPRESSION", definition.compression)):
         if value is not None:
-            made = with_column_storage(c, made, name, value)
+            made = with_column_storage(made, name, value)
     for default in (one for one in definition.constraints if isinstance(one, ast.DefaultValue)):
         if serial or made.default is not None:
             message = f"multiple default values specified for {of}"
@@ -540,16 +532,9 @@ def _add_constraint(table: _TableBuilder, node: ast.Constraint) -> None:
             raise FeatureNotSupportedError("this constraint is not supported", position=node.pos)
 
 
-def refuse_forms(c: DdlContext, node: ast.Unique | ast.PrimaryKey) -> None:
-    """Raise 0A000 for a deferrable primary key, which is unsupported.
-
-    Also raise it for a deferrable or NULLS NOT DISTINCT unique constraint while the cluster version is too old.
-    """
-    if isinstance(node, ast.PrimaryKey):
-        if node.deferral:
-            raise FeatureNotSupportedError("deferrable primary keys are not supported", position=node.pos)
-    elif node.deferral or not node.nulls_distinct:
-        c.needs("unique constraints that are deferrable, or NULLS NOT DISTINCT,", node.pos)
+def refuse_deferrable_primary_key(node: ast.Unique | ast.PrimaryKey) -> None:
+    if isinstance(node, ast.PrimaryKey) and node.deferral:
+        raise FeatureNotSupportedError("deferrable primary keys are not supported", position=node.pos)
 
 
 def key_index(
@@ -568,7 +553,7 @@ def with_deferral(index: IndexDesc, deferral: str) -> IndexDesc:
 
 
 def _key(table: _TableBuilder, node: ast.PrimaryKey | ast.Unique) -> None:
-    refuse_forms(table.c, node)
+    refuse_deferrable_primary_key(node)
     name = node.name
     at = node.pos
     primary = isinstance(node, ast.PrimaryKey)

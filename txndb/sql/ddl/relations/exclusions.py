@@ -97,16 +97,14 @@ async def add_temporal_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey
     )
 
 
-def _checked_method(c: DdlContext, node: ast.Exclude) -> IndexMethod:
+def _checked_method(node: ast.Exclude) -> IndexMethod:
     """Return the index method of an exclusion constraint. Raise if it cannot enforce the constraint."""
-    c.needs("exclusion constraints", node.pos)
     name = node.index.method
     method = INDEX_METHODS.get(name)
     if method is None or not method.can_exclude:
         raise FeatureNotSupportedError(
             f"exclusion constraints USING {name} are not supported", position=node.pos
         )
-    c.needs(f"exclusion constraints USING {name}", node.pos, method.exclusion_since or method.since)
     if method.storage is Storage.ORDERED and set(node.operators) != {"="}:
         raise sql_error(
             SqlState.WRONG_OBJECT_TYPE, f"an exclusion constraint USING {name} supports only the = operator"
@@ -118,7 +116,7 @@ async def add_exclusion(
     c: DdlContext, table: TableDesc, node: ast.Exclude, temporal_key: str = ""
 ) -> TableDesc:
     """Return the table with the exclusion constraint added, after validating its rows."""
-    method = _checked_method(c, node)
+    method = _checked_method(node)
     keys = [output_name(one.expr).replace("?column?", "expr") for one in node.index.elements]
     parts = [table.name, *numbered_apart([*keys, *node.index.include])]
     name = node.name or choose_name(c, table.schema_id, parts, "excl", table.constraint_names)

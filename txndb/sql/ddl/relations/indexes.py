@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.scalar.collations import find_collation
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, column_type
 from txndb.sql.catalog.inheritance import children_of, storage_tables_of
@@ -33,7 +32,7 @@ from txndb.sql.types.core import UNKNOWN, SqlType, is_user_range, type_by_oid
 from txndb.sql.types.index_methods import BTREE, INDEX_METHODS, UNSUPPORTED_METHODS, IndexMethod, Storage
 from txndb.sql.types.operator_classes import CLASSES, OperatorClass, default_class
 from txndb.sql.types.ordering import compares
-from txndb.sql.types.safeguards import REFUSED_IN_KEYS, is_storable, stored_since
+from txndb.sql.types.safeguards import REFUSED_IN_KEYS, is_storable
 from txndb.text.deferred_pattern import DeferredPattern
 
 _ORDERED = DeferredPattern(
@@ -51,7 +50,7 @@ async def create_index(
 
     `as_constraint` completes the descriptor of a constraint's index, which decides where the entries are stored.
     """
-    _check_method(c, node)
+    _check_method(node)
     old = find_table(c.catalog, c.info, node.table)
     c.check_no_pending_checks(old, "CREATE INDEX")
     if old.strategy and node.concurrently:
@@ -67,13 +66,9 @@ async def create_index(
         return "CREATE INDEX"
     if as_constraint is not None:
         index = as_constraint(index)
-    later = node.concurrently and c.kv.version_in_use >= Since.CONCURRENT_INDEXES
-    # Only indexes from before cluster version 5 add stored columns.
-    if not later and table.stored_width > old.stored_width:
-        table = await rewrite_with_values(c, old, table, bind_index_columns(c, table, [index]))
-    index = await with_centroids(c, table, index, locking=not later)
-    index = replace(index, id=await c.new_storage_id(), valid=not later)
-    if later:
+    index = await with_centroids(c, table, index, locking=not node.concurrently)
+    index = replace(index, id=await c.new_storage_id(), valid=not node.concurrently)
+    if node.concurrently:
         c.unbuilt.append((table.id, index.id))
     else:
         await backfill_index(c, table, index)
@@ -92,15 +87,12 @@ def _meaning(table: TableDesc, index: IndexDesc) -> tuple[object, ...]:
     return names, replace(index, id=0, object_id=0, columns=(), where=-1, valid=True, comment="")
 
 
-def _check_method(c: DdlContext, node: ast.CreateIndex) -> None:
-    if not node.nulls_distinct:
-        c.needs("indexes with NULLS NOT DISTINCT", node.pos)
+def _check_method(node: ast.CreateIndex) -> None:
     if node.method in UNSUPPORTED_METHODS:
         raise FeatureNotSupportedError(f'access method "{node.method}" is not supported', position=node.pos)
     method = INDEX_METHODS.get(node.method)
     if method is None:
         raise sql_error(SqlState.UNDEFINED_OBJECT, f'access method "{node.method}" does not exist')
-    c.needs(f"indexes USING {method.name}", node.pos, method.since)
     has_order = any(element.descending or element.nulls for element in node.elements)
     for is_asked, is_supported, what in (
         (node.unique, method.can_unique, "unique indexes"),
@@ -130,7 +122,6 @@ def _classes(
     if all(one is None or one.extension == "btree_gist" for one in found):
         return ()
     for one in filter(None, found):
-        c.needs(f'indexes with the operator class "{one.name}"', version=one.since)
         if one.extension == "btree_gin" and not c.catalog.extension(c.info.database_id, one.extension):
             message = f'data type {type_by_oid(one.type_oid)} has no operator class for access method "{method.name}"'
             raise sql_error(
@@ -242,8 +233,6 @@ def _defined(c: DdlContext, old: TableDesc, node: ast.CreateIndex) -> tuple[Tabl
     if node.where is not None:
         bound = bind_index_expression(c.statement(), old, node.where, "index predicates")
         table, where = add_index_column(c, table, node.where, bound, "index predicates")
-    if node.include:
-        c.needs("indexes with INCLUDE", node.pos)
     include = tuple(_column(table, name).position for name in node.include)
     class_names = [element.opclass for element in node.elements]
     classes = _classes(c, INDEX_METHODS[node.method], class_names, table, positions)
@@ -393,8 +382,6 @@ def _key_column(c: DdlContext, table: TableDesc, element: ast.IndexElement) -> t
     bound = bind_index_expression(c.statement(), table, expr, "index expressions")
     if not is_storable(bound.type) or bound.type.oid == UNKNOWN.oid:
         raise FeatureNotSupportedError(f"indexes over {bound.type} are not supported", position=element.pos)
-    if (since := stored_since(bound.type)) > Since.SCHEMA_OBJECTS:
-        c.needs(f"indexes over {bound.type.base}", element.pos, since)
     table, position = add_index_column(c, table, expr, bound, "index expressions")
     name = output_name(expr)
     return table, position, "expr" if name == "?column?" else name

@@ -8,10 +8,8 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.scalar.coerce import resolve_type_name
-from txndb.sql.catalog.descriptors import Descriptor, SequenceDesc, TableDesc, undefined_column
-from txndb.sql.catalog.renumber import renumbered
+from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, undefined_column
 from txndb.sql.catalog.store import sequence_key
 from txndb.sql.catalog.virtual import session_of
 from txndb.sql.ddl.context import DdlContext
@@ -32,9 +30,7 @@ async def create_sequence(c: DdlContext, node: ast.CreateSequence) -> str:
     if not c.check_name_free(schema_id, name, node.if_not_exists):
         return "CREATE SEQUENCE"
     made = c.owned(SequenceDesc(await c.new_oid(), c.info.database_id, schema_id, name))
-    made = with_options(c, with_persistence(c, made, node.persistence), node.options, new=True)
-    if made.min_value is not None or made.cycle:
-        c.needs("sequences with MINVALUE or CYCLE", node.pos)
+    made = with_options(c, with_persistence(made, node.persistence), node.options, new=True)
     c.apply([made])
     _link_owner_column(c, made, None)
     await restart_new(c, made, node.options)
@@ -69,12 +65,6 @@ async def alter_owned(c: DdlContext, sequence_id: int, options: ast.SequenceOpti
         # Reset the counter to the last value used, so that it no longer depends on the old options. That is harmless
         # if the transaction rolls back.
         counter = await sequence_state(c).set(found)
-        if c.kv.version_in_use < Since.SEQUENCE_LEASES and _counting(found)[:2] != _counting(changed)[:2]:
-            if counter.is_called:
-                message = "ALTER SEQUENCE … START or INCREMENT of a sequence in use needs RESTART"
-                raise FeatureNotSupportedError(message, position=options.pos)
-            await _restart(c, changed, counter.last_value)
-            return
         _check_position(changed, counter.last_value)
     c.apply([changed])
 
@@ -132,29 +122,12 @@ async def renew_sequences(c: DdlContext, sequences: list[SequenceDesc]) -> list[
     """
     renewed = []
     for sequence in sequences:
-        if sequence.counter_id or c.kv.version_in_use >= Since.STABLE_OIDS:
-            made = replace(sequence, counter_id=await c.new_storage_id())
-            c.apply([made])
-        else:
-            made = await _with_new_oid(c, sequence)
+        made = replace(sequence, counter_id=await c.new_storage_id())
+        c.apply([made])
         c.txn.delete(sequence_key(sequence.storage_id))
         renewed.append(made)
     await c.concurrency.before_locking_rows(c.catalog, [sequence.id for sequence in sequences])
     return renewed
-
-
-async def _with_new_oid(c: DdlContext, sequence: SequenceDesc) -> SequenceDesc:
-    """Replace a sequence by a copy, because nodes before cluster version 19 find the counter by the oid."""
-    made = replace(sequence, id=await c.new_oid())
-
-    def new_id(one: int) -> int:
-        return made.id if one == sequence.id else one
-
-    table = c.catalog.by_id(sequence.owner_table_id)
-    users: list[Descriptor] = c.catalog.dependents(sequence.id) + ([table] if table else [])
-    c.apply([made, *(renumbered(one, new_id) for one in users)], [sequence.id])
-    sequence_state(c).follow_restart(sequence.id, made.id)
-    return made
 
 
 def with_options(

@@ -38,7 +38,6 @@ def _schema(c: DdlContext, table: TableDesc) -> str:
 
 
 async def create_statistics(c: DdlContext, node: CreateStatistics) -> str:
-    c.needs("statistics objects", node.pos)
     table = find_table(c.catalog, c.info, replace(node.table, pos=0))
     name = _default_name(c, table, node.exprs) if node.name is None else node.name.name
     if node.name is not None and node.name.schema not in (None, _schema(c, table)):

@@ -6,7 +6,6 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import INDEX_COMMENT, IndexDesc, TableDesc, is_rowid
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.expressions.virtual_columns import refuse_virtual
@@ -19,7 +18,7 @@ from txndb.sql.ddl.relations.create import (
     key_index,
     numbered_apart,
     refuse_constraint_name,
-    refuse_forms,
+    refuse_deferrable_primary_key,
     second_primary_key,
     with_deferral,
 )
@@ -33,7 +32,7 @@ async def add_primary_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey)
 
     The secondary indexes are rebuilt too, because their entries contain the primary key.
     """
-    refuse_forms(c, node)
+    refuse_deferrable_primary_key(node)
     if table.declared_primary_key is not None:
         raise second_primary_key(table.name, node.pos)
     # The key has no NULLs, so what an index says about them no longer applies.
@@ -55,7 +54,7 @@ async def add_primary_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey)
 
 async def add_unique(c: DdlContext, table: TableDesc, node: ast.Unique) -> TableDesc:
     """Run ADD UNIQUE. An existing index is rebuilt if it becomes deferrable, because its entries then differ."""
-    refuse_forms(c, node)
+    refuse_deferrable_primary_key(node)
     index = _constraint_index(c, table, node)
     if node.using_index is None:
         index = replace(index, id=await c.new_storage_id())
@@ -67,7 +66,7 @@ async def add_unique(c: DdlContext, table: TableDesc, node: ast.Unique) -> Table
         c.warn(f'constraint "{index.name}" is not deferrable, because {needed_by} needs its index')
         return table.with_index(with_deferral(index, ""))
     # Rows are not identified by a key that may have duplicates.
-    index = record(c, index, indisreplident=None)
+    index = record(index, indisreplident=None)
     table = table.with_index(index)
     await rebuild_indexes(c, table, [index])
     return c.current(table)
@@ -183,7 +182,7 @@ def _taken_over(c: DdlContext, table: TableDesc, node: ast.PrimaryKey | ast.Uniq
         c.note(f'ALTER TABLE / ADD CONSTRAINT USING INDEX will rename index "{index.name}" to "{node.name}"')
     name = node.name or index.name
     refuse_constraint_name(table, name)
-    if index.comment and c.kv.version_in_use >= Since.RECORDED_OPTIONS:
+    if index.comment:
         # From now on, the field `comment` holds the constraint's comment.
-        index = record(c, replace(index, comment=""), **{INDEX_COMMENT: index.comment})
+        index = record(replace(index, comment=""), **{INDEX_COMMENT: index.comment})
     return with_deferral(replace(index, name=name, constraint=True), node.deferral)

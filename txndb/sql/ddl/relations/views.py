@@ -50,7 +50,6 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
     if node.materialized:
         return await _create_materialized(c, node)
     must_be_here(c.info, node.name)
-    c.needs("views", node.pos)
     name = node.name.name
     st = c.statement()
     query = define_query(st, node.query)
@@ -168,7 +167,7 @@ async def _make(
     rowid, primary = rowid_key(name.name, columns, len(columns), index_id)
     place = c.info.database_id, schema_id, name.name
     made = c.owned(TableDesc(oid_of(table_id), *place, (*columns, rowid), len(columns) + 1, primary, False))
-    made = with_storage(c, with_persistence(c, made, node.persistence), node.storage)
+    made = with_storage(c, with_persistence(made, node.persistence), node.storage)
     made = in_first_tablespace(c, made, node.storage.tablespace)
     c.apply([made])
     return made
@@ -192,7 +191,6 @@ async def _fill(c: DdlContext, table: TableDesc, query: ast.Query) -> int:
 
 
 async def _create_materialized(c: DdlContext, node: ast.CreateView) -> str:
-    c.needs("materialized views", node.pos)
     query = define_query(c.statement(), node.query)
     schema_id = target_schema_id(c.catalog, c.info, node.name)
     made = await _make(c, schema_id, node, node.query, "CREATE MATERIALIZED VIEW")

@@ -38,7 +38,6 @@ from txndb.sql.executor.constraints.referenced_partition import (
 )
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Rows
-from txndb.sql.executor.partition_locks import existence_keys_for, locks_partitioned_table
 from txndb.sql.executor.table import IndexCodec, TableCodec, has_nulls, table_codec
 from txndb.sql.executor.writes.writer import PREFETCHED_ROWS_MAX, txn_of, value_text
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
@@ -130,11 +129,11 @@ class Reference:
         """Return the keys on which checks and removals of these parent rows conflict (rule K15)."""
         if self._partitions is None:
             return list(map(existence_key_of, parents))
-        places = {}
+        keys = []
         for key, row in parents.items():
-            places[key] = self.place_of(key, row).key
+            keys.append(existence_key_of(self.place_of(key, row).key))
             await x.yield_to_loop(PLACE_WORK)
-        return existence_keys_for(places, txn_of(x))
+        return keys
 
     def removed_keys(self, old: Rows, new: Rows) -> RemovedKeys:
         """Return the keys of parent rows that were deleted, or that lost their key in an update to `new`."""
@@ -428,12 +427,7 @@ def _leased_parents(reference: Reference, x: ExecContext) -> ReadView | None:
 async def _doubtful_parents(places: dict[bytes, bytes], txn: Txn) -> dict[bytes, bytes]:
     """Try to lock and find the parents in one round, and return those that this has not shown to exist."""
     deleted = txn.buffered(list(places.values()))
-    needs_two_locks = locks_partitioned_table(txn)
-    keys = [
-        place
-        for key, place in places.items()
-        if (key == place or not needs_two_locks) and place not in deleted
-    ]
+    keys = [place for place in places.values() if place not in deleted]
     present = await txn.lock_parents(keys) if keys else ()
     return {key: place for key, place in places.items() if place not in present}
 
@@ -444,7 +438,7 @@ async def _read_parents(places: dict[bytes, bytes], txn: Txn) -> dict[bytes, byt
     `places` maps each referenced key to the key under which it is stored. The parents can then be updated, but not
     removed, until the transaction ends.
     """
-    await txn.get(existence_keys_for(places, txn), Lock.SHARED)
+    await txn.get(list(map(existence_key_of, places.values())), Lock.SHARED)
     now = txn.unlocked_view()
     parents = dict(zip(places, await now.get(list(places.values())), strict=True))
     if now.timestamp is not None:
@@ -482,7 +476,7 @@ async def _read_parents_of_snapshot(
     places = {key: place for key, place in places.items() if place not in own_writes}
     parents = await _read_parents(places, txn)
     # Whoever removes a referenced key also deletes its existence key.
-    await snapshot.require_unchanged(existence_keys_for(places, txn), Lock.SHARED)
+    await snapshot.require_unchanged(list(map(existence_key_of, places.values())), Lock.SHARED)
     return parents
 
 

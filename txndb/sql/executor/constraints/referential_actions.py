@@ -20,7 +20,6 @@ from typing import Final
 import msgspec
 
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.binder.modify.fk_relations import keyed_columns
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, TableDesc
@@ -188,7 +187,7 @@ class ReferentialAction:
 
         lost = {prefix: Periods([row[period] for row in rows.values()]) for prefix, rows in groups.items()}
         one_of_each = {prefix: next(iter(rows.values())) for prefix, rows in groups.items()}
-        if txn.may_use_guards and x.work.block.cluster_version >= Since.PERIOD_LOCKS:
+        if txn.may_use_guards:
             guards = await reference.existence_keys(removed, x)
             batches = self.search.find_chosen(one_of_each, guards, orphans, x)
         else:

@@ -70,7 +70,7 @@ class LockedTable:
         values = await lock_and_read(txn, keys, self.lock)
         has_changed = txn.newest_locked > snapshot.fix()
         if self.lock is Lock.UPDATE:
-            await txn.lock(self._referenced_keys(catalog, txn, rows, values))
+            await txn.lock(self._referenced_keys(catalog, rows, values))
         if txn.snapshot is not None:
             if has_changed:
                 raise ConcurrentUpdateError
@@ -84,9 +84,7 @@ class LockedTable:
             ]
         return [Claim.OWN] * len(rows)
 
-    def _referenced_keys(
-        self, catalog: Catalog, txn: Txn, rows: Rows, values: Sequence[bytes | None]
-    ) -> list[bytes]:
+    def _referenced_keys(self, catalog: Catalog, rows: Rows, values: Sequence[bytes | None]) -> list[bytes]:
         """Return the existence keys of the stored rows in the unique indexes that foreign keys refer to."""
         by_table: dict[int, list[bytes | None]] = {}
         for row, value in zip(rows, values, strict=True):
@@ -94,7 +92,7 @@ class LockedTable:
         keys: list[bytes] = []
         for table_id, stored in by_table.items():
             if existence_keys := referenced_existence_keys(catalog, table_of(catalog, table_id)):
-                keys += existence_keys(stored, txn)
+                keys += existence_keys(stored)
         return keys
 
     async def claim(self, catalog: Catalog, txn: Txn, rows: Rows, since: Any) -> list[Claim]:
@@ -112,7 +110,7 @@ class LockedTable:
                 ):
                     (value,) = await txn.get([keys[at]], self.lock)
                     claims[at] = min(
-                        [Claim.OWN, *await txn.claim(existence_keys([value], txn), Lock.EXCLUSIVE, since)]
+                        [Claim.OWN, *await txn.claim(existence_keys([value]), Lock.EXCLUSIVE, since)]
                     )
         if txn.snapshot is not None and Claim.CHANGED in claims:
             if self.lock is not Lock.KEY_SHARE:

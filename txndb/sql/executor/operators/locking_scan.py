@@ -23,19 +23,17 @@ from typing import Protocol
 from txndb.errors import InternalError, LockTimeoutError
 from txndb.sql.binder.modify.fk_relations import foreign_keys_to
 from txndb.sql.catalog.descriptors import TableDesc
-from txndb.sql.catalog.inheritance import parents_of, positions_in, reshaper
+from txndb.sql.catalog.inheritance import parents_of, positions_in
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.executor.partition_locks import locks_partitioned_table
 from txndb.sql.executor.read_committed import read_committed_view
 from txndb.sql.executor.table import IndexCodec, table_codec
 from txndb.sql.plan.physical import IndexScan
 from txndb.txn.api import KeyValue, Lock, ReadView, ScanOptions, Span, SpanBatch, Txn, existence_key_of
 from txndb.txn.reads.multispan import one_by_one
 
-ExistenceKeysOf = Callable[[Sequence[bytes | None], Txn], list[bytes]]
+ExistenceKeysOf = Callable[[Sequence[bytes | None]], list[bytes]]
 """A function that returns the existence keys that a transaction locks for stored rows."""
 
 
@@ -50,17 +48,12 @@ def referenced_existence_keys(catalog: Catalog, table: TableDesc) -> ExistenceKe
     """
     codec = table_codec(catalog, table)
     own: dict[int, IndexCodec] = {}
-    of_ancestors: dict[int, tuple[IndexCodec, Callable[[Row], Row]]] = {}
     above = table
     while True:
         for _, key in foreign_keys_to(catalog, above.id) if catalog.is_referenced(above.id) else ():
             if key.has_period or (index := above.referenced_index(key.referenced)) is None:
                 continue
             if above is not table:
-                of_ancestors[index.id] = (
-                    table_codec(catalog, above).index_codec(index.id),
-                    reshaper(table, above),
-                )
                 index = table.referenced_index(positions_in(table, above, key.referenced))
             if index is not None and index.id != table.primary.id:
                 own[index.id] = codec.index_codec(index.id)
@@ -68,19 +61,16 @@ def referenced_existence_keys(catalog: Catalog, table: TableDesc) -> ExistenceKe
             break
         (above,) = parents_of(catalog, above)
 
-    def existence_keys(values: Sequence[bytes | None], txn: Txn) -> list[bytes]:
-        indexes: list[tuple[IndexCodec, Callable[[Row], Row]]] = [(index, tuple) for index in own.values()]
-        if locks_partitioned_table(txn):
-            indexes += of_ancestors.values()
-        rows = [codec.decode(value) for value in values if value is not None] if indexes else []
+    def existence_keys(values: Sequence[bytes | None]) -> list[bytes]:
+        rows = [codec.decode(value) for value in values if value is not None]
         return [
             existence_key_of(index.referenced_keys([row])[0])
-            for index, reshape in indexes
-            for row in map(reshape, rows)
+            for index in own.values()
+            for row in rows
             if None not in [row[position] for position in index.referenced_columns]
         ]
 
-    return existence_keys if own or of_ancestors else None
+    return existence_keys if own else None
 
 
 class ViewChoice(Protocol):
@@ -160,10 +150,10 @@ class _LockingView:
             return
         read_committed = read_committed_view(self._below)
         if read_committed is None:
-            await self._txn.lock(existence_keys([value for _, value in rows], self._txn))
+            await self._txn.lock(existence_keys([value for _, value in rows]))
         else:
             for key, value in rows:
-                read_committed.want_existence_keys(key, existence_keys([value], self._txn))
+                read_committed.want_existence_keys(key, existence_keys([value]))
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> list[bytes | None]:
         with self._wait_policy():

@@ -199,7 +199,7 @@ class VectorIndexScan(Operator):
         self, x: ExecContext, spans: list[Span], query: bytes, count: int
     ) -> Candidates | None:
         nearest = NearestRows(self._operator, query, count, True)
-        is_pushed = x.view.can_push_down(spans[0][0], spans[-1][1], self.program.since)
+        is_pushed = x.view.can_push_down(spans[0][0], spans[-1][1])
         program = self.program(x.params, x.env, query, count) if is_pushed else b""
         async for _, pairs in scan_spans(x, spans, ScanOptions(program=program)):
             values = [value for _, value in pairs]

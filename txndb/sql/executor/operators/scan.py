@@ -17,7 +17,6 @@ from msgspec import field
 from txndb.encoding.rows import count_rows, join_pages, join_rows, rows_apart
 from txndb.errors import SqlError
 from txndb.primitives.datum import Datum
-from txndb.releases.versions import Since
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import PAUSE_ROWS, REQUEST_ROWS, Bindings, ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows, skipping
@@ -286,7 +285,7 @@ class SpanScan(Operator):
     async def _pages(self, x: ExecContext, spans: list[Span], limit: int) -> AsyncIterator[bytes]:
         """Yield pages of concatenated index entries, with up to `limit` entries of each span."""
         pages = self.pages if not self.reverse or _is_snapshot_span(x, spans) else None
-        if pages is not None and not limit and x.view.can_push_down(spans[0][0], spans[-1][1], pages.since):
+        if pages is not None and not limit and x.view.can_push_down(spans[0][0], spans[-1][1]):
             async for _, pairs in scan_spans(
                 x, spans, ScanOptions(reverse=self.reverse, program=pages(x.params, x.env))
             ):
@@ -307,11 +306,7 @@ class SpanScan(Operator):
 
 def _is_snapshot_span(x: ExecContext, spans: list[Span]) -> bool:
     """Whether `spans` is one span whose pages can be read in either direction, without locking unneeded rows."""
-    return (
-        len(spans) == 1
-        and x.view.can_push_down(*spans[0], Since.LIMITED_PAGES)
-        and x.view.snapshot_of(*spans[0]) is not None
-    )
+    return len(spans) == 1 and x.view.can_push_down(*spans[0]) and x.view.snapshot_of(*spans[0]) is not None
 
 
 class ShortScan(Operator):
@@ -392,7 +387,7 @@ def pushed_down(
     be pushed down, so that the caller falls back to an ordinary scan.
     """
     spans = bounds.listed((), x)
-    if spans is None or (spans and not x.view.can_push_down(spans[0][0], spans[-1][1], program.since)):
+    if spans is None or (spans and not x.view.can_push_down(spans[0][0], spans[-1][1])):
         return None
     try:
         options = ScanOptions(program=program(x.params, x.env, *last))

@@ -9,7 +9,6 @@ from typing import TypeVar
 from txndb.encoding.keys import index_span_of
 from txndb.errors import RetryError, SnapshotTooOldError
 from txndb.errors.retry_causes import RetryCause
-from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.executor.references.cache import PAGE_PAIRS, IndexCopy, ReferenceCache
 from txndb.txn.api import KeyValue, Lock, ProgramCompiler, ReadView, ScanOptions, Span, SpanBatch
@@ -131,7 +130,7 @@ class ReferenceView:
         async for batch in scan(self._ordinary):
             yield batch
 
-    def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
+    def can_push_down(self, start: bytes, end: bytes) -> bool:
         """Return False, because no leaseholder takes part in a read from the cache."""
         return False
 

@@ -60,7 +60,7 @@ class Rows(msgspec.Struct, frozen=True):
 
 
 class Columns(msgspec.Struct, frozen=True):
-    """Asks the leaseholder for some columns of the rows. Since cluster version 6."""
+    """Asks the leaseholder for some columns of the rows."""
 
     slots: tuple[int, ...]
 
@@ -83,7 +83,7 @@ class Groups(msgspec.Struct, frozen=True):
 
 class Nearest(msgspec.Struct, frozen=True):
     """Asks the leaseholder for the rows whose vector at `slot` is nearest to a given one. That vector and the number
-    of rows are the program's last two parameters. Since cluster version 8."""
+    of rows are the program's last two parameters."""
 
     slot: int
     operator: str

@@ -25,7 +25,7 @@ from collections.abc import Callable, Sequence
 from decimal import Decimal
 from functools import partial
 from math import inf
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final, ParamSpec, Protocol, TypeVar
 
 import msgspec
 
@@ -33,7 +33,6 @@ from txndb.encoding.generated import define
 from txndb.encoding.rows import part_type, reader, written
 from txndb.errors import InternalError, TxndbError
 from txndb.primitives.datum import Datum
-from txndb.releases.versions import Since
 from txndb.sql import functions as builtin
 from txndb.sql import types
 from txndb.sql.binder.scalar.coerce import relabel
@@ -58,9 +57,7 @@ from txndb.sql.plan.expr import (
     Param,
     walk,
 )
-from txndb.sql.types.casts import find_cast
 from txndb.sql.types.core import BOOL, TEXT, is_user_range, type_by_oid
-from txndb.sql.types.safeguards import NOT_PUSHED_DOWN
 from txndb.storage.mvcc import ScanReducer, Take
 from txndb.txn.api import Predicate
 from txndb.txn.reads.refilter import AT_GATEWAY
@@ -76,12 +73,11 @@ A leaseholder cannot pause while it compiles a program or runs it on a page, so 
 """
 IN_ITEMS_PER_NODE: Final = 10
 PROGRAM_DEPTH_MAX: Final = 40
-"""The deepest nesting in a pushdown program. Cluster nodes on earlier releases cannot compile much deeper ones."""
+"""The deepest nesting in a pushdown program."""
 
 _PLAIN_KINDS: Final = ("int", "bool", "str", "bytes", "uuid", "decimal", "float")
 _FUNCTIONS: Final = ("abs", "date_part", "date_trunc", "extract", "length", "lower", "substring", "upper")
 """The functions that leaseholders evaluate. They are quick, and their results are not much larger than their input."""
-_SINCE: Final[dict[type, int]] = {Columns: Since.COLUMN_PUSHDOWN, Nearest: Since.NEAREST_PUSHDOWN}
 _encode = msgspec.msgpack.Encoder(decimal_format="string").encode
 _decode = msgspec.msgpack.Decoder().decode
 
@@ -90,22 +86,18 @@ class NotExpressible(Exception):
     """The filter cannot be pushed down to a leaseholder."""
 
 
-class Program(msgspec.Struct, frozen=True):
-    """A pushdown program. Calling it with the statement's parameters returns the bytes to send to leaseholders.
+class Program(Protocol):
+    """A pushdown program. Calling it with the statement's parameters returns the bytes to send to leaseholders."""
 
-    A program that does more than filter single rows may be used only from cluster version `since`.
-    """
-
-    encode: Callable[..., bytes]
-    since: int
-
-    def __call__(self, p: Sequence[Datum], ctx: Any, *last: Datum) -> bytes:
-        return self.encode(p, ctx, *last)
+    def __call__(self, p: Sequence[Datum], ctx: Any, /, *last: Datum) -> bytes: ...
 
 
 _UNFILTERED: Final = _encode([[], [], [], ["rows"]])
-ALL_PAGES: Final = Program(lambda p, ctx: _encode([_UNFILTERED, [], []]), Since.PUSHDOWN)
-"""The program that asks for the unfiltered pages of any index."""
+
+
+def all_pages(p: Sequence[Datum], ctx: Any, *last: Datum) -> bytes:
+    """The program that asks for the unfiltered pages of any index."""
+    return _encode([_UNFILTERED, [], []])
 
 
 def can_express(expr: Expr, layout: dict[int, int]) -> bool:
@@ -170,7 +162,7 @@ def make_program(
             cache[key] = found
         return found
 
-    return Program(program, _SINCE.get(type(answer), writer.since))
+    return program
 
 
 def first_rows_program(count: int) -> bytes:
@@ -219,31 +211,21 @@ def _uses_collation(expr: Expr) -> bool:
     return any(arg.type.is_nondeterministic or (orders and arg.type.ordering) for arg in expr.children())
 
 
-def _may_be_unknown(expr: Expr) -> bool:
-    """Whether an operation uses a type that a leaseholder on an older release may not support. The types of stored
-    columns are known to be supported.
-    """
-    nodes = (expr, *expr.children())
-    unproven = {one.type.oid for one in nodes} - {one.type.oid for one in nodes if isinstance(one, Col)}
-    return len(nodes) > 1 and not NOT_PUSHED_DOWN.isdisjoint(unproven)
-
-
 class _Writer:
     """Serializes the expressions of a pushdown program, and collects the values to send as its parameters.
 
-    With `extended`, it also accepts CASE, COALESCE and function calls, which need cluster version 6, and constant
-    subexpressions whose evaluation at the gateway may fail.
+    With `extended`, it also accepts CASE, COALESCE and function calls, and constant subexpressions whose
+    evaluation at the gateway may fail.
     """
 
     def __init__(self, layout: dict[int, int], *, extended: bool) -> None:
         self._layout = layout
         self._extended = extended
         self.values: list[Expr] = []
-        self.since = Since.PUSHDOWN
 
     def write(self, expr: Expr) -> Any:
         """Return the nested arrays of an expression, or raise `NotExpressible`."""
-        if _uses_collation(expr) or (_may_be_unknown(expr) and not _is_free(expr)):
+        if _uses_collation(expr):
             raise NotExpressible
         is_cast = isinstance(expr, Call) and expr.cast and _is_free(expr)
         if isinstance(expr, Const | Param) or is_cast or (self._extended and is_invariant(expr)):
@@ -271,15 +253,14 @@ class _Writer:
                 return self._call(expr)
             case Case():
                 arms = [self.write(part) for arm in expr.whens for part in arm]
-                return self._newer("case", self.write(expr.otherwise), *arms)
+                return self._if_extended("case", self.write(expr.otherwise), *arms)
             case Coalesce():
-                return self._newer("coalesce", *map(self.write, expr.args))
+                return self._if_extended("coalesce", *map(self.write, expr.args))
         raise NotExpressible
 
-    def _newer(self, *node: Any) -> list[Any]:
+    def _if_extended(self, *node: Any) -> list[Any]:
         if not self._extended:
             raise NotExpressible
-        self.since = Since.COLUMN_PUSHDOWN
         return list(node)
 
     def _call(self, expr: Call) -> Any:
@@ -292,24 +273,20 @@ class _Writer:
         if expr.cast:
             if expr.type.typmod >= 0 and expr.type.oid == expr.args[0].type.oid:
                 raise NotExpressible
-            if (cast := find_cast(arg_types[0], expr.type)) is not None and cast.since_postgres:
-                raise NotExpressible
             return ["cast", expr.type.oid, expr.type.typmod, *args]
         if expr.operator:
             left, right = (None, arg_types[0]) if len(arg_types) == 1 else (arg_types[0], arg_types[1])
             operator = builtin.resolve_operator(expr.name, left, right)
-            if (
-                operator.fn is expr.fn and not operator.stored_since
-            ):  # An older leaseholder lacks a newer one.
+            if operator.fn is expr.fn:
                 return ["op", expr.name, *args]
             if operator.revision and operator.revision.fn is expr.fn:
-                return ["revised op", expr.name, *args]  # No plan has a revision before all nodes know it.
+                return ["revised op", expr.name, *args]
         elif expr.name in _FUNCTIONS:
             function = builtin.resolve_function(expr.name, arg_types)
             if function.fn is expr.fn:
-                return self._newer("fn", expr.name, *args)
+                return self._if_extended("fn", expr.name, *args)
             if function.revision and function.revision.fn is expr.fn:
-                return self._newer("revised fn", expr.name, *args)
+                return self._if_extended("revised fn", expr.name, *args)
         raise NotExpressible
 
 

@@ -8,8 +8,7 @@ have gaps. setval() must reach the blocks too, so a block is leased:
 2. setval() locks the counter, which stops new blocks and renewals. It then recalls the blocks. If a listed node does
    not answer, it waits until that node's lease must have ended. Only then does it write.
 
-So no value from before a setval() is handed out after it has returned. Until cluster version 4 a counter has no such
-list, and setval() reaches only the block of its own node.
+So no value from before a setval() is handed out after it has returned.
 
 The same lease gives an ordered sequence one source at a time (rule Y11):
 
@@ -28,7 +27,6 @@ from typing import Annotated, Any, Final, NamedTuple, Protocol, TypeVar
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, best_effort
-from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.store import BLOCK_ATTEMPTS_MAX, ROWID_KEY, sequence_key, take_block
 from txndb.sql.executor.sequences.counter import BlockUse as BlockUse
@@ -163,11 +161,6 @@ class SequenceCache:
         self.monotonic_us = monotonic_us
         self._blocks: defaultdict[int, _Block] = defaultdict(_Block)
 
-    @property
-    def can_order(self) -> bool:
-        """Whether the cluster version has ordered sequences."""
-        return self._kv.version_in_use >= Since.ORDERED_SEQUENCES
-
     def cached_value(self, sequence: SequenceDesc, *, is_ordered: bool = False) -> int | None:
         """Return the next value, or None if that would need a wait."""
         block = self._blocks[sequence.storage_id]
@@ -195,9 +188,8 @@ class SequenceCache:
         """Whether a locking read that has returned `counter` renews the lease of this node's block."""
         block = self._blocks[sequence.storage_id]
         me = self.node()
-        is_listed = counter.holders is None or me in counter.holders
         return (
-            is_listed
+            me in counter.holders
             and (counter.source == me or not block.is_source)
             and block.is_left(_definition(sequence))
         )
@@ -290,11 +282,10 @@ class SequenceCache:
             counter = await self._locked(txn, sequence, Lock.EXCLUSIVE)
             if counter.source != old:
                 return counter.source
-            holders = counter.holders or ()
-            if old in holders:
+            if old in counter.holders:
                 use = await self._recall(sequence, [old])
-                counter = as_used(counter, use if old == holders[-1] else None)
-            others = tuple(node for node in holders if node != old)
+                counter = as_used(counter, use if old == counter.holders[-1] else None)
+            others = tuple(node for node in counter.holders if node != old)
             await self._store(txn, sequence, Counter(counter.last_value, counter.is_called, others, new))
             return new
 
@@ -346,15 +337,12 @@ class SequenceCache:
     # --- counters
 
     def _counter(self, sequence: SequenceDesc, data: bytes | None) -> Counter:
-        """The stored counter, in the format that the cluster's version allows."""
-        leased = self._kv.version_in_use >= Since.SEQUENCE_LEASES
         if data is None:
-            return Counter(sequence.start, False, () if leased else None)
-        found = Counter.decode(sequence, data)
-        if leased and found.holders is None:
-            everyone = self.peers.members() if self.peers is not None else [self.node()]
-            return msgspec.structs.replace(found, holders=tuple(everyone))
-        return found
+            return Counter(sequence.start, False)
+        return Counter.decode(sequence, data, self._members)
+
+    def _members(self) -> Iterable[int]:
+        return self.peers.members() if self.peers is not None else [self.node()]
 
     async def _locked(self, txn: Txn, sequence: SequenceDesc, lock: Lock) -> Counter:
         return self._counter(sequence, *await txn.get([sequence_key(sequence.storage_id)], lock))
@@ -364,7 +352,7 @@ class SequenceCache:
         return await run(self._kv, work, attempts_max=BLOCK_ATTEMPTS_MAX, exhausted_message=exhausted_message)
 
     async def _store(self, txn: Txn, sequence: SequenceDesc, counter: Counter) -> None:
-        txn.put(sequence_key(sequence.storage_id), counter.encode(sequence, self._kv.version_in_use))
+        txn.put(sequence_key(sequence.storage_id), counter.encode())
         await txn.commit()
 
     async def _take_values(
@@ -386,8 +374,7 @@ class SequenceCache:
                     f'sequence "{sequence.name}" cannot reuse earlier values before its ALTER SEQUENCE is committed',
                     hint="Other sessions would draw its values again. Commit first, or add RESTART.",
                 )
-            if holders is not None:
-                holders = (*(node for node in holders if node != me), me)
+            holders = (*(node for node in holders if node != me), me)
             source = me if sources else counter.source
             await self._store(txn, sequence, Counter(values[-1], True, holders, source))
             return Drawn(values, source)
@@ -427,11 +414,8 @@ class SequenceCache:
 
         async def write(txn: Txn) -> Counter:
             counter = await self._locked(txn, sequence, Lock.EXCLUSIVE)
-            holders = (self.node(),) if counter.holders is None else counter.holders
-            counter = as_used(counter, await self._recall(sequence, holders))
-            made = Counter(
-                *(to or (counter.last_value, counter.is_called)), None if counter.holders is None else ()
-            )
+            counter = as_used(counter, await self._recall(sequence, counter.holders))
+            made = Counter(*(to or (counter.last_value, counter.is_called)))
             await self._store(txn, sequence, made)
             return made
 

@@ -6,7 +6,6 @@ those with n below `taken` have been used.
 
 from __future__ import annotations
 
-from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import SequenceDesc
 
 OldCounter = int | tuple[int, int, bool]
@@ -24,12 +23,3 @@ def from_old_counter(sequence: SequenceDesc, counter: OldCounter) -> tuple[int, 
         cycle_length = (high - low) // abs(step) + 1
         value = (low if step > 0 else high) + (overshoot - 1) // abs(step) % cycle_length * step
     return max(low, min(value, high)), is_called
-
-
-def to_old_counter(version: int, sequence: SequenceDesc, last_value: int, *, is_called: bool) -> OldCounter:
-    """Return the counter to store. Nodes before version 3 know no shift, so they skip to the next unshifted value."""
-    steps, shift = divmod(last_value - sequence.start, sequence.increment)
-    taken = steps + is_called
-    if version < Since.SEQUENCE_OPTIONS or (not shift and is_called == (taken > 0)):
-        return taken + bool(shift)
-    return taken, shift, is_called

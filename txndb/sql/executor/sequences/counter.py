@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 import msgspec
@@ -20,32 +21,24 @@ class Counter(msgspec.Struct, frozen=True):
 
     last_value: int
     is_called: bool
-    holders: tuple[int, ...] | None = ()
-    """The nodes that may hold a block of values, ending with the node that took the latest one.
-
-    None if the counter is stored in the format of cluster version 3, which has no such list.
-    """
+    holders: tuple[int, ...] = ()
+    """The nodes that may hold a block of values, ending with the node that took the latest one."""
     source: int = 0
-    """The node whose block serves all ordered calls (rule Y11), or 0. Since cluster version 18."""
+    """The node whose block serves all ordered calls (rule Y11), or 0."""
 
     @staticmethod
-    def decode(sequence: SequenceDesc, data: bytes) -> Counter:
-        """Decode a counter of any cluster version."""
+    def decode(sequence: SequenceDesc, data: bytes, members: Callable[[], Iterable[int]]) -> Counter:
+        """Decode a counter. The old form (`compat`) lists no holders, so all `members` count as such."""
         stored = msgspec.msgpack.decode(data)
         if isinstance(stored, dict):
             return msgspec.convert(stored, Counter)
-        return Counter(*compat.from_old_counter(sequence, stored), holders=None)
+        return Counter(*compat.from_old_counter(sequence, stored), holders=tuple(members()))
 
-    def encode(self, sequence: SequenceDesc, version: int) -> bytes:
-        """Encode the counter for the cluster version in use."""
-        if self.holders is not None:
-            fields = msgspec.structs.asdict(self)
-            if not self.source:
-                del fields["source"]
-            return msgspec.msgpack.encode(fields)
-        return msgspec.msgpack.encode(
-            compat.to_old_counter(version, sequence, self.last_value, is_called=self.is_called)
-        )
+    def encode(self) -> bytes:
+        fields = msgspec.structs.asdict(self)
+        if not self.source:
+            del fields["source"]
+        return msgspec.msgpack.encode(fields)
 
     def next_values(self, sequence: SequenceDesc, count: int) -> range:
         """The next block, of at most `count` values. Raises 2200H at the end of a sequence without CYCLE."""

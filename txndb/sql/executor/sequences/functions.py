@@ -142,9 +142,6 @@ class SequenceState:
         committed = self._before_write(sequence)
         if self.ordered is None or sequence.cache > 1:
             return wait(self.cache.next_value(sequence, committed))
-        if not self.cache.can_order:
-            value = self.cache.cached_value(sequence)
-            return wait(self.cache.next_value(sequence, committed)) if value is None else value
         demand = self.demand
         draw = Draw(sequence, committed, 1 if demand is None else max(1, demand.counts.get(sequence.id, 0)))
         if not is_bridged():
@@ -186,11 +183,6 @@ class SequenceState:
             if key == self.last or any(catalog.descriptors.get(key) for catalog in catalogs)
         }
         self._kept_count = len(self.current)
-
-    def follow_restart(self, old_id: int, new_id: int) -> None:
-        """Carry currval() over to a sequence's new id, which RESTART assigns before cluster version 19."""
-        if old_id in self.current:
-            self.current[new_id] = self.current[old_id]
 
     def reset(self) -> None:
         """Forget the session's sequence values, for DISCARD SEQUENCES."""

@@ -7,7 +7,7 @@ the group, where no entry is stored. The guards of two rows overlap whenever the
     group's prefix, 00 01, checksum of the columns WITH =, [lower bound, upper bound) of the first range WITH &&
 
 The check then reads without locks. A transaction that must lock its reads queues on the group's first key instead, and
-its shared lock on the group conflicts with all guards. So does the shared lock of an older release.
+its shared lock on the group conflicts with all guards.
 """
 
 from __future__ import annotations

@@ -172,7 +172,6 @@ class AdvisoryLocks:
             return False
         except BaseException as error:
             releasing = table.release_locks([(request.name, number)])
-            table.forget_wait(session_id)
             self._release_lease()
             # The session leaves the queue before the client sees the error.
             if isinstance(error, LockTimeoutError | RetryError | SqlError):

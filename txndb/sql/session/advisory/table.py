@@ -4,7 +4,6 @@
 |---|---|
 | LOCKS + name | the sessions that hold the lock or wait for it |
 | LEASE_PREFIX + node | the lease under which that node's sessions hold their locks |
-| WAITS + session | below cluster version 15, the lock that the session waits for, by which older nodes find deadlocks |
 
 A node whose sessions hold advisory locks renews its lease every few seconds. A dead node's locks are
 free once its lease expires or it starts a new one.
@@ -33,19 +32,15 @@ from txndb.errors import (
     DiskFullError,
     OutcomeUnknownError,
     RetryError,
-    TxndbError,
     UnavailableError,
-    log_if_internal,
     reasons,
 )
 from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
-from txndb.releases.versions import Since
 from txndb.txn.api import KV, Lock, Txn, Validity
 from txndb.txn.run import run
 
 LOCKS: Final = CLUSTER + b"advisory\0lock\0"
 LEASE_PREFIX: Final = CLUSTER + b"advisory\0node\0"
-WAITS: Final = CLUSTER + b"advisory\0wait\0"
 LEASE_US: Final = 12_000_000
 RENEW_S: Final = 3.0
 JOINING_LEFT_US: Final = 8_000_000
@@ -101,9 +96,7 @@ class LockRow(msgspec.Struct, frozen=True, array_like=True):
     holders: tuple[Holder, ...] = ()
     wanted: bool = False
     queue: tuple[Holder, ...] = ()
-    """The waiting sessions, oldest first. Older txndb versions ignore this field, so it is filled only from cluster
-    version 4.
-    """
+    """The waiting sessions, oldest first."""
 
 
 class SessionLeaseRow(msgspec.Struct, frozen=True, array_like=True):
@@ -116,11 +109,6 @@ class SessionLeaseRow(msgspec.Struct, frozen=True, array_like=True):
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_lock: Final = msgspec.msgpack.Decoder(LockRow).decode
 _decode_lease: Final = msgspec.msgpack.Decoder(SessionLeaseRow).decode
-
-
-def session_key(session: SessionId) -> bytes:
-    """Return the key of the row that records which lock a session waits for."""
-    return WAITS + b"".join(part.to_bytes(8, "big") for part in session)
 
 
 def _predecessor_of(waiter: Holder, queue: tuple[Holder, ...]) -> Holder | None:
@@ -188,8 +176,6 @@ class AdvisoryLockTable:
         """Released locks that may still be stored, as (name, acquisition number)."""
         self._predecessors: dict[Holder, Holder | None] = {}
         """Each waiter of this node, with the nearest one ahead of it in the stored queue that has the same lease."""
-        self._recorded_waits: set[SessionId] = set()
-        """The sessions that may have a row under `WAITS`."""
         self._numbers = count(1)
         self._maintenance_task: asyncio.Task[Any] | None = None
 
@@ -271,8 +257,6 @@ class AdvisoryLockTable:
         """
         key = LOCKS + name
         own_id = holder.session
-        is_recorded = own_id in self._recorded_waits
-        must_record = not is_recorded and self._kv.version_in_use < Since.SURVEYED_DEADLOCKS
 
         def conflicts(entry: Holder) -> bool:
             return entry.session != own_id and not (holder.shared and entry.shared)
@@ -288,13 +272,10 @@ class AdvisoryLockTable:
             if blockers and not waits:
                 return blockers
             if blockers:
-                if holder not in queue and self._kv.version_in_use >= Since.ADVISORY_QUEUE:
+                if holder not in queue:
                     queue += (holder,)
                 if row != (waiting := LockRow(live_holders, wanted=True, queue=queue)):
                     txn.put(key, _encode(waiting))
-                if must_record:
-                    self._recorded_waits.add(own_id)
-                    txn.put(session_key(own_id), name)
             else:
                 txn.put(
                     key,
@@ -306,11 +287,7 @@ class AdvisoryLockTable:
                         )
                     ),
                 )
-                if is_recorded:
-                    txn.delete(session_key(own_id))
             await txn.commit()
-            if not blockers:
-                self._recorded_waits.discard(own_id)
             if blockers and holder in queue:
                 self._predecessors[holder] = _predecessor_of(holder, queue)
             return blockers
@@ -397,20 +374,3 @@ class AdvisoryLockTable:
 
     def _is_local(self, holder: Holder) -> bool:
         return holder.session.node == self.host.node and holder.incarnation == self.host.incarnation
-
-    def forget_wait(self, session: SessionId) -> None:
-        """Delete the wait record of a session that has stopped waiting, if it has one."""
-        if session in self._recorded_waits:
-            self._recorded_waits.remove(session)
-            self.host.spawn(self._delete_wait(session), "advisory locks")
-
-    async def _delete_wait(self, session: SessionId) -> None:
-        async def forget(txn: Txn) -> None:
-            txn.delete(session_key(session))
-            await txn.commit()
-
-        try:
-            await run(self._kv, forget)
-        except TxndbError as error:
-            log_if_internal(error)
-            return  # the stale record only names a waiter that holds nothing

@@ -22,7 +22,6 @@ from txndb.errors.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind
 from txndb.memory.holdings import Charge, Holdings
 from txndb.primitives.ids import Timestamp
-from txndb.releases.versions import Since
 from txndb.resources.limits import EXPORTED_SNAPSHOTS_MAX
 from txndb.sql.catalog.activity import TransactionCounts
 from txndb.sql.catalog.buckets import new_bucket_starts
@@ -223,10 +222,6 @@ class Block:
         )
 
     @property
-    def cluster_version(self) -> int:
-        return self.services.kv.version_in_use
-
-    @property
     def read_only(self) -> bool:
         """Whether the transaction cannot write."""
         return self.txn is None or self.writes_refused
@@ -282,14 +277,9 @@ class Block:
                 "SET TRANSACTION ISOLATION LEVEL must not be called in a subtransaction",
             )
         self.isolation = level
-        kv = self.services.kv
-        if (
-            level == REPEATABLE_READ
-            and has_snapshot_isolation
-            and kv.version_in_use >= Since.SNAPSHOT_ISOLATION
-        ):
+        if level == REPEATABLE_READ and has_snapshot_isolation:
             read_mode = ReadMode.ONE_SNAPSHOT
-        elif self.txn is not None and level in WEAK_LEVELS and kv.version_in_use >= Since.READ_COMMITTED:
+        elif self.txn is not None and level in WEAK_LEVELS:
             read_mode = ReadMode.SNAPSHOT_PER_STATEMENT
         else:
             read_mode = ReadMode.SERIALIZABLE
@@ -326,11 +316,6 @@ class Block:
     def export_snapshot(self, process_id: int) -> str:
         """Return the identifier of a snapshot that other transactions may import while this one is open."""
         kv = self.services.kv
-        if kv.version_in_use < Since.EXPORTED_SNAPSHOTS:
-            raise sql_error(
-                SqlState.FEATURE_NOT_SUPPORTED,
-                "snapshots cannot be exported before all members run this release",
-            )
         if self.savepoints:
             raise sql_error(SqlState.ACTIVE_SQL_TRANSACTION, "cannot export a snapshot from a subtransaction")
         shared = self.shared_snapshots = self.shared_snapshots or {}

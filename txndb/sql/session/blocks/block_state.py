@@ -36,7 +36,7 @@ TRANSITIONS: Final = {
 
 
 class ReadMode(enum.Enum):
-    """How a transaction's queries read, which follows from its isolation level and the cluster version."""
+    """How a transaction's queries read, which follows from its isolation level."""
 
     SERIALIZABLE = enum.auto()
     """A read-write transaction locks what it reads. A read-only one has a snapshot from its first read on."""

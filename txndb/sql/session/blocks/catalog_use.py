@@ -25,9 +25,7 @@ from txndb.errors.retry_causes import RetryCause
 from txndb.errors.sqlstate import SqlState
 from txndb.memory.holdings import Charge
 from txndb.primitives.ids import Timestamp
-from txndb.releases.versions import Since
 from txndb.sql.catalog.acl.historical import with_privileges_of
-from txndb.sql.catalog.compat import with_older_spellings
 from txndb.sql.catalog.descriptors import Descriptor, ForeignKeyDesc, SequenceDesc, TableDesc
 from txndb.sql.catalog.leases import ANY_TIME_MIN, CatalogLease, CatalogOutdatedError, Wait
 from txndb.sql.catalog.readset import LookupKey
@@ -190,7 +188,7 @@ class CatalogUse:
             return
         if not txn.waits.no_wound:
             self.allow_yield()
-        elif self._services.kv.version_in_use >= Since.METADATA_LOCKS:
+        else:
             lease.no_wound = True
             lease.attempt = txn.attempt_id
             if self._state.read_mode is ReadMode.SNAPSHOT_PER_STATEMENT:
@@ -523,7 +521,7 @@ class CatalogUse:
         )
 
     async def wait_for_sequence(self, sequence: SequenceDesc) -> SequenceDesc:
-        """Wait for DDL on a sequence, and return it as it is then. Before version 19, RESTART changes its id."""
+        """Wait for DDL on a sequence, and return it as it is then. The DDL may have replaced it."""
         while True:
             catalog = (await self.current_catalog()).tracking(None)
             current = catalog.by_id(sequence.id) or catalog.relation(
@@ -629,7 +627,7 @@ class CatalogUse:
 
     async def note_private_ddl(self, temporary_schema: str) -> None:
         """Before the commit, decide whether the transaction's DDL concerns only its own session (rule D12)."""
-        if self.lease is not None and self._services.kv.version_in_use >= Since.PRIVATE_DDL:
+        if self.lease is not None:
             catalog = self._tracking_exactly(await self.current_catalog())
             assert self.base is not None
             self.lease.is_private = is_private(self.base, catalog, temporary_schema)
@@ -665,8 +663,7 @@ class CatalogUse:
         if self.own_ddl:
             assert self.base is not None and self.catalog is not None
             await prepare_changed_keys(self.base, self.catalog)
-            changes = changed_keys(self.base, self.catalog)
-            self.lease.changes = with_older_spellings(self._services.kv.version_in_use, changes)
+            self.lease.changes = changed_keys(self.base, self.catalog)
             await self.schema_locks().revoke_leases(self.lease, self.lock_wait_us)
 
     def release(self) -> None:

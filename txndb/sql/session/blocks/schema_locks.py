@@ -11,7 +11,6 @@ from functools import partial
 from itertools import groupby
 
 from txndb.errors import LockTimeoutError
-from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc
 from txndb.sql.catalog.leases import CatalogLease, Wait
 from txndb.sql.catalog.readset import writers_of
@@ -54,8 +53,6 @@ class SchemaLocks:
 
         `own` has the transaction's changes, whose writers must then be shut out too.
         """
-        if self._services.kv.version_in_use < Since.METADATA_LOCKS:
-            return NO_KEYS
         shared = [
             relation
             for relation in map(committed.descriptors.get, relation_ids)
@@ -94,8 +91,6 @@ class SchemaLocks:
         If it may remove a key of a reference table, it shuts out the writers of the referring tables. They would find
         the key in their cache and wait for the locks of its foreign key check, while its COMMIT waits for them.
         """
-        if self._services.kv.version_in_use < Since.METADATA_LOCKS:
-            return None
         contested = contested_tables(committed, own, executable) if self.excludes_writers else ()
         if contested and (keys := self.missing_keys(committed, own, contested) - self.keys):
             return partial(self._take_precautions, keys)

@@ -43,7 +43,7 @@ class Identity:
         info = self._functions.info
         postgres = semantics.postgres if semantics.is_stored else info.postgres
         info.prefers_built_in_names = postgres.prefers_built_in_names
-        self._semantics_key = f" {semantics.major} {semantics.is_stored} {semantics.is_upgraded}"
+        self._semantics_key = f" {semantics.major} {semantics.is_stored}"
         info.privileges_key = self._roles_key + self._semantics_key
 
     def permit(self, key: str, value: str | None) -> None:

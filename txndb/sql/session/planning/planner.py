@@ -164,9 +164,6 @@ class Planner:
 
     def _cache_key(self, source: Source) -> Hashable:
         info = self._context.info
-        semantics = self._context.env.semantics
-        if not (semantics.is_upgraded or semantics.is_stored):
-            self._context.adopt_semantics()
         folded = source.folded
         return (
             source.text,

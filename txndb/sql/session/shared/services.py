@@ -191,7 +191,7 @@ class SqlServices:
         """The tasks that wait for a catalog lease."""
         self.scheduler = Scheduler(monotonic_us)
         self.statements = Statements(kv.limits.slow_statement_us, wall_us)
-        self.notifications = Notifications(kv)
+        self.notifications = Notifications()
         self.admin: Admin = admin
         self.disk_reserve = DiskReserve(admin.is_catalog_full)
         self.statistics = StatisticsService(kv, leases, self.admin.range_sizes, wall_us)

@@ -10,7 +10,6 @@ from __future__ import annotations
 import enum
 from typing import Final
 
-from txndb.releases.versions import Since
 from txndb.sql.executor.execution_sets import may_run_as_set
 from txndb.sql.parse import ast
 from txndb.sql.session.blocks.block import Block
@@ -88,18 +87,12 @@ class Router:
         executable = self._planner.keyed_plan(catalog, source)
         if executable is None or not executable.may_be_batched:
             return False
-        if not executable.read_only and (
-            context.reads_only
-            or transactions.queries.cursors
-            or services.kv.version_in_use < Since.WAIT_POLICIES
-        ):
+        if not executable.read_only and (context.reads_only or transactions.queries.cursors):
             return False
         return not self._guard.is_ending
 
     def _fits_set(self, source: Source, block: Block | None) -> bool:
         services = self._services
-        if services.kv.version_in_use < Since.PREFETCH:
-            return False
         if 0 < self._context.timeouts.statement_s < SET_TIMEOUT_MIN_S:
             return False
         catalog = (

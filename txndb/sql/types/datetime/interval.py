@@ -18,7 +18,7 @@ from decimal import ROUND_HALF_EVEN, Decimal
 from typing import Final, NoReturn
 
 from txndb.encoding.values import Interval as Interval
-from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.types import spellings
 from txndb.sql.types.context import EvalContext
@@ -66,18 +66,13 @@ def _infinity(sign: float) -> Interval:
 
 def checked_input(value: Interval, ctx: EvalContext) -> Interval:
     """Return an interval that was read, unless it is infinite and the context does not allow that."""
-    if not infinite_sign(value) or ctx.semantics.reads_infinite_intervals:
-        return value
-    if ctx.semantics.keeps_older_input:
+    if infinite_sign(value) and ctx.semantics.keeps_older_input:
         raise sql_error(
             SqlState.INVALID_DATETIME_FORMAT,
             f'invalid input syntax for type interval: "{format_interval(value)}"',
             hint="An immutable function can read it only in a database with FUNCTION_VERSION 18.",
         )
-    raise FeatureNotSupportedError(
-        "infinite intervals cannot be used before all members of the cluster run this release",
-        hint="See txndb_cluster_version in /metrics.",
-    )
+    return value
 
 
 def out_of_range() -> NoReturn:

@@ -9,7 +9,6 @@ from typing import Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
 from txndb.sql.large_values import LONG_INPUT_LENGTH
 from txndb.sql.types.search import dictionaries
 from txndb.sql.types.search.dictionaries import DICTIONARIES, LANGUAGES, Dictionary, stem_oid
@@ -45,7 +44,6 @@ TOKEN_NUMBERS: Final = {name: number for number, name in enumerate(TOKEN_TYPES, 
 SKIPPED_TYPES: Final = ("blank", "tag", "protocol", "entity")
 """The types of tokens that the parser never passes to a dictionary."""
 SIMPLE: Final = 3748
-ENGLISH: Final = stem_oid("english") + 1
 
 NAMES: Final = {
     "regconfig": {SIMPLE: "simple", **{stem_oid(name) + 1: name for name in LANGUAGES}},
@@ -56,18 +54,9 @@ NAMES: Final = {
 }
 """The names of the configurations and of the dictionaries in pg_catalog, by the type of their oids and by oid."""
 NOUNS: Final = {"regconfig": "text search configuration", "regdictionary": "text search dictionary"}
-OLDEST_OIDS: Final = frozenset(
-    (SIMPLE, ENGLISH, dictionaries.SIMPLE, stem_oid("english"), dictionaries.UNACCENT)
-)
-"""The objects that nodes from before `Since.SEARCH_OBJECTS` know."""
 _OIDS: Final = {kind: {name: oid for oid, name in names.items()} for kind, names in NAMES.items()}
 ESTONIAN_OIDS: Final = (stem_oid("estonian"), stem_oid("estonian") + 1)
 """The objects that PostgreSQL 18 added. Users' objects may have had their names before."""
-
-
-def known_since(oid: int) -> int:
-    """Return the cluster version from which all nodes know an object that is not one of `OLDEST_OIDS`."""
-    return Since.ESTONIAN if oid in ESTONIAN_OIDS else Since.SEARCH_OBJECTS
 
 
 def built_in_oid(kind: str, text: str) -> int | None:

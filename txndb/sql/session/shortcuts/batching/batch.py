@@ -30,7 +30,6 @@ from txndb.errors import (
     ShutdownError,
     TxndbError,
 )
-from txndb.releases.versions import Since
 from txndb.sql.executor.by_key.access import Outcome
 from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.planning.planner import may_run
@@ -225,9 +224,7 @@ class WriteBatch(StatementBatch):
         assert block.txn is not None
         self._txn: Txn = block.txn
         self._txn.waits.no_wound = statements[0].no_wound
-        self._txn.is_batch = (
-            len(statements) > 1 and queue.services.kv.version_in_use >= Since.LOCKS_WITH_COMMIT
-        )
+        self._txn.is_batch = len(statements) > 1
         if queue.busy_key or len(statements) == 1:  # Otherwise one request serves unrelated statements.
             statements[0].context.label_locks(block, statements[0].source.text)
         self._assuming_absent: list[BatchedStatement] = []
