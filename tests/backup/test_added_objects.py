@@ -1,4 +1,4 @@
-"""Added types, extensions and text search objects survive a restore, and wait for the cluster version."""
+"""Added types, extensions and text search objects survive a restore."""
 
 import pytest
 
@@ -6,8 +6,7 @@ from tests.support.backup.databases import code, now, rows
 from tests.support.backup.databases import one as one
 from tests.support.backup.databases import other as other
 from tests.support.sql import harness
-from tests.support.sql.harness import Database, error_of, run_async
-from txndb.releases.versions import Since
+from tests.support.sql.harness import Database, run_async
 
 
 @pytest.mark.parametrize("target", ["", "TABLE t"])
@@ -34,34 +33,6 @@ def test_users_types_named_point_and_cube_take_precedence(one):
     one.execute("CREATE TYPE point AS (x int, y int); CREATE TYPE cube AS ENUM ('a')")
     query = "SELECT ('(1,2)'::point).y, 'a'::cube::text, 'point'::regtype::oid > 600, 600::regtype::text"
     assert rows(one, query) == [(2, "a", True, "pg_catalog.point")]
-
-
-@pytest.mark.parametrize(
-    "statement",
-    [
-        "CREATE TABLE t (p point)",
-        "CREATE EXTENSION cube",
-        "CREATE TYPE r AS RANGE (SUBTYPE = uuid)",
-        "CREATE TEXT SEARCH CONFIGURATION c (COPY = simple)",
-        "CREATE VIEW v AS SELECT to_tsvector('german', 'a')",
-        "CREATE VIEW v AS SELECT 'a' <% 'b'",
-    ],
-)
-def test_added_objects_are_refused_before_the_cluster_upgrade(statement):
-    async def run():
-        session = await Database(version=Since.RANGE_TYPES - 1).session()
-        assert (await error_of(session, statement)).code == "0A000"
-
-    run_async(run())
-
-
-def test_search_objects_in_pg_catalog_are_refused_before_the_cluster_upgrade():
-    async def run():
-        session = await Database(version=Since.SEARCH_OBJECTS_IN_CATALOG - 1).session()
-        statement = "CREATE TEXT SEARCH CONFIGURATION pg_catalog.c (COPY = simple)"
-        assert (await error_of(session, statement)).code == "0A000"
-
-    run_async(run())
 
 
 def test_only_a_superuser_restores_a_search_object_into_pg_catalog(one):
@@ -110,26 +81,5 @@ def test_users_objects_take_precedence_over_xml_and_crosstab(mode):
             "CREATE TRIGGER z BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()"
         )
         assert await harness.rows(session, "UPDATE t SET x = x RETURNING 1") == [(1,)]
-
-    run_async(run())
-
-
-def test_xml_and_crosstab_are_not_stored_before_the_cluster_upgrade():
-    async def run():
-        session = await Database(version=Since.XML - 1).session()
-        await session.execute("CREATE TABLE t (a text)")
-        for statement in (
-            "ALTER TABLE t ADD x xml[]",
-            "CREATE DOMAIN d AS xml",
-            "CREATE TYPE c AS (x xml)",
-            "CREATE FUNCTION f(xml) RETURNS int LANGUAGE sql AS 'SELECT 1'",
-            "CREATE FUNCTION f() RETURNS xml[] LANGUAGE sql AS 'SELECT NULL::xml[]'",
-            "CREATE EXTENSION tablefunc",
-            "CREATE VIEW v AS SELECT a::xml::text FROM t",
-            "CREATE VIEW v AS SELECT xpath_exists('a', '<a/>')",
-            "CREATE VIEW v AS SELECT * FROM crosstab('') AS c(a int, b int)",
-            "CREATE TRIGGER z BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()",
-        ):
-            assert (await error_of(session, statement)).code == "0A000"
 
     run_async(run())

@@ -5,7 +5,6 @@ import pytest
 from tests.support.backup.jobs import KEY, outcome
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
 from txndb.errors import TxndbError
-from txndb.releases.versions import Since
 from txndb.sql.jobs import schedules
 
 TABLE = "CREATE TABLE t (k int PRIMARY KEY)", "INSERT INTO t VALUES (1), (2), (3), (4)"
@@ -88,13 +87,6 @@ def test_a_detached_restore_applies_zones_and_a_restored_schedule_runs(monkeypat
     assert world.at(1, zone) == [(5, "[]")]
     world.wait(2)
     assert world.at(1, f"SHOW BACKUPS IN 's' WITH check_files, {KEY}")
-
-
-def test_jobs_get_no_new_options_while_an_older_release_may_adopt_them():
-    world = LeaseWorld(started=1, binary_version=Since.RESTORED_CONFIGURATION - 1)
-    world.at(1, *TABLE, "BACKUP INTO 'b'")
-    assert code(world, "RESTORE TABLE t FROM 'b' WITH new_table_name = 'u'") == "0A000"
-    assert code(world, "RESTORE FROM 'b' WITH cluster_configuration") == "55000"
 
 
 def test_a_privilege_that_is_revoked_during_a_transaction_closes_the_past():

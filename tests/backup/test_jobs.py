@@ -14,7 +14,6 @@ from tests.support.cluster.disk_space import set_free_space
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 from txndb.encoding.keys import TABLES, prefix_end
 from txndb.errors import TxndbError
-from txndb.releases.versions import Since
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sim.machine.bucket import Bucket
 from txndb.sim.machine.disk import FREE_BYTES
@@ -36,8 +35,8 @@ def small_steps(monkeypatch):
     dispose_worlds()
 
 
-def cluster_with_rows(*canaries, **options):
-    world = LeaseWorld(*canaries, **options)
+def cluster_with_rows(*canaries):
+    world = LeaseWorld(*canaries)
     world.at(
         1,
         "CREATE TABLE t (k int PRIMARY KEY, v int, filler text)",
@@ -424,19 +423,6 @@ def test_a_job_stores_only_the_beginning_of_a_long_error():
     assert code(world, "CREATE INDEX CONCURRENTLY ON t ((filler::int))") == "22P02"
     (job,) = world.at(1, "SHOW JOBS")
     assert job[4] == "failed" and job[10].startswith("invalid input syntax") and len(job[10]) <= 2000
-
-
-def test_backup_restore_and_index_builds_run_without_jobs_at_an_old_cluster_version():
-    world = with_chain(cluster_with_rows(binary_version=Since.JOBS - 1))
-    world.at(2, "RESTORE FROM 'b'", "CREATE INDEX CONCURRENTLY i ON t (v)")
-    assert (values(world), world.at(1, VALID), world.at(1, "SHOW JOBS")) == ([(2, ROWS)], [(True,)], [])
-    assert all(b'"format":1' in data for name, data in files(world).items() if name.endswith(".manifest"))
-    for sql in (
-        "BACKUP INTO 'c' WITH detached",
-        f"BACKUP INTO 'c' WITH {KEY}",
-        "CREATE SCHEDULE s FOR BACKUP INTO 'c' RECURRING '@daily'",
-    ):
-        assert code(world, sql) == "0A000"
 
 
 def test_backup_and_restore_transfer_several_files_at_once_and_keep_their_order(monkeypatch):

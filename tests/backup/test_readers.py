@@ -10,14 +10,13 @@ import pytest
 
 from tests.support.backup.jobs import files, outcome, until
 from tests.support.breadth import first_seeds_in_gate
-from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
+from tests.support.cluster.lease_world import dispose_worlds
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.encoding.keys import TABLES
 from txndb.errors import TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind, Reservation
 from txndb.ranges.descriptor import node_of
-from txndb.releases.versions import Since
 from txndb.resources.scheduler import TENANT
 from txndb.sql.backup import readers
 from txndb.sql.backup.archive import Manifest, decode_page
@@ -334,18 +333,3 @@ def test_reads_wait_for_the_processor_limit_of_the_backups_role(reads):
     world.wait(0.4)
     assert (len(reads.moments), world.node(1).scheduler.waiting_count > 1) == (1, True)
     world.finish(task)
-
-
-def test_backup_leaves_no_gaps_while_older_nodes_may_adopt_it(reads, checkpoints):
-    world = LeaseWorld(binary_version=Since.BACKUP_GAPS - 1)
-    world.at(
-        1,
-        "CREATE TABLE t (k int PRIMARY KEY, v text)",
-        "INSERT INTO t SELECT k, repeat('x', 100) FROM generate_series(1, 40) k",
-        "ALTER TABLE t SPLIT AT VALUES (10), (20), (30)",
-        "BACKUP TABLE t INTO 'b'",
-    )
-    assert reads.most() == 1
-    assert len(checkpoints) > 4 and not any(checkpoint.gaps for checkpoint in checkpoints)
-    (versions,) = versions_in(world, "b")
-    assert versions == sorted(versions) and len(versions) == 40

@@ -6,7 +6,7 @@ from tests.support.backup.jobs import files, outcome, until
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 from txndb.errors import SqlError
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import Since
+from txndb.releases.versions import BINARY_VERSION, PREVIOUS_VERSION
 from txndb.sim.machine.bucket import Bucket
 from txndb.sql.backup.archive import CredentialsError
 from txndb.sql.workers import job_runner
@@ -65,13 +65,9 @@ def test_a_scheduled_job_waits_for_credentials_only_if_it_has_begun(world, monke
     assert outcome(world, 2) == (("succeeded", 2) if has_begun else ("failed", 1))
 
 
-@pytest.mark.parametrize("address", ["gs://b", "azure://b"])
-def test_new_stores_are_refused_while_an_older_member_could_get_the_job(world, monkeypatch, address):
-    monkeypatch.setattr(Since, "MORE_OBJECT_STORES", world.node(1).version_in_use + 1)
-    for sql in (
-        f"BACKUP INTO '{address}'",
-        f"RESTORE FROM '{address}'",
-        f"CREATE SCHEDULE s FOR BACKUP INTO '{address}' RECURRING '@daily'",
-    ):
-        with pytest.raises(SqlError, match="needs all members"):
-            world.at(1, sql)
+def test_a_backup_of_a_later_cluster_version_is_not_restored(world):
+    world.at(1, TABLE, "BACKUP INTO 'b'")
+    held = LeaseWorld(started=1, machines=1, seed=2, binary_version=PREVIOUS_VERSION)
+    held.hosts[0].shared.buckets.update(world.hosts[0].shared.buckets)
+    with pytest.raises(SqlError, match=f"the backup needs cluster version {BINARY_VERSION}"):
+        held.at(1, "RESTORE FROM 'b'")

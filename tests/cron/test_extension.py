@@ -4,7 +4,6 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.pg_cron import AS_ALICE, cluster_with_cron, next_outcome, rows_when_any, sqlstate_of
-from txndb.releases.versions import Since
 
 breadth = pytest.mark.breadth(reason="The gate checks the functions, their privileges and the rules of runs.")
 LOGGING_JOB = "SELECT cron.schedule('j', '2 seconds', 'INSERT INTO log VALUES (current_user)')"
@@ -40,12 +39,6 @@ def test_functions_change_only_the_jobs_that_the_role_may_change():
     assert world.at(1, jobs) == [(2, "own", "@weekly", "SELECT 3", "alice", False)]
     assert world.at(1, AS_ALICE, "SELECT cron.unschedule('own')") == [(True,)]
     assert world.at(1, "TABLE cron.job_schedule") == []
-
-
-def test_extension_needs_every_member_to_know_it():
-    world = LeaseWorld(started=1, machines=1, binary_version=Since.CRON - 1)
-    assert sqlstate_of(world, "CREATE EXTENSION pg_cron") == "0A000"
-    assert sqlstate_of(world, "CREATE VIEW v AS SELECT txndb_calling_role()") == "0A000"
 
 
 @breadth
@@ -175,9 +168,6 @@ def test_jobs_run_after_a_restore_into_another_cluster():
     assert sqlstate_of(world, "DROP TABLE cron.job") == "2BP01"
     world.at(1, "DROP EXTENSION pg_cron")
     assert world.at(1, "SELECT to_regnamespace('cron')") == [(None,)]
-    world = LeaseWorld(started=1, machines=1, seed=4, binary_version=Since.CRON - 1)
-    world.hosts[0].shared.buckets.update(buckets)
-    assert sqlstate_of(world, "RESTORE FROM 'b'") == "0A000"
 
 
 @breadth

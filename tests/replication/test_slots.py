@@ -9,7 +9,6 @@ from tests.support.cluster.placement_world import PlaceWorld
 from tests.support.replication.consumer import CREATE_SLOT, changes, error_of
 from txndb.cluster.feed import monitor, slot_monitor
 from txndb.cluster.sqlnode import SqlNode
-from txndb.releases.versions import Since
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sql.replication.sorting import SortedChanges
 
@@ -87,10 +86,6 @@ def test_slot_belongs_to_its_database_and_is_dropped_with_it(world):
     world.execute(world.connect(1, "other"), CREATE_SLOT)
     assert error_of(world, PEEK).code == "55000"
     assert world.at(1, "DROP DATABASE other", STATUS) == []
-
-
-def test_replication_slots_are_rejected_before_the_cluster_upgrade():
-    assert error_of(LeaseWorld(binary_version=Since.LOGICAL_REPLICATION - 1), CREATE_SLOT).code == "0A000"
 
 
 def test_range_with_the_history_of_a_slot_is_not_merged_with_a_garbage_collected_range():

@@ -7,7 +7,6 @@ import asyncio
 import pytest
 
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
-from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.executor.writes.entries import row_writes
@@ -344,10 +343,9 @@ def test_forms_and_their_errors(sql, state):
     run_async(scenario())
 
 
-def test_extension_needs_its_cluster_version_but_the_checks_do_not():
+def test_checks_need_no_extension():
     async def scenario():
-        session = await Database(Since.AMCHECK - 1).session()
-        assert (await error_of(session, "CREATE EXTENSION amcheck")).code == "0A000"
+        session = await Database().session()
         assert not (
             await outcome(session, f"{PLAIN}; SELECT bt_index_check('t_pkey'); INSPECT TABLE t")
         ).error

@@ -70,9 +70,10 @@ def test_sequence_counters_stored_by_earlier_versions_are_decoded_correctly(stor
     sequence = SequenceDesc(1, 1, 1, "s", start=10, increment=2)
     taken, shift = (stored, 0) if isinstance(stored, int) else stored[:2]
     data = msgspec.msgpack.encode(stored)
-    counter = Counter.decode(sequence, data)
+    counter = Counter.decode(sequence, data, lambda: [1, 2])
     assert counter.next_values(sequence, 1)[0] == 10 + shift + 2 * taken
-    assert counter.encode(sequence, 3) == data
+    assert counter.holders == (1, 2)
+    assert Counter.decode(sequence, counter.encode(), list) == counter
 
 
 @pytest.mark.parametrize("change", ["INCREMENT -1", "MAXVALUE 129 CYCLE"])

@@ -11,7 +11,6 @@ from tests.support.postgres.records import Mode
 from tests.support.postgres.reference import empty_database
 from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.errors import RetryError
-from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.sql.ddl.index_data import backfill
 
 BEGIN = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1"
@@ -77,9 +76,9 @@ DIFFERENCES = dict.fromkeys(_FREED_KEYS, "40001") | {
 }
 
 
-async def open_sessions(version=BINARY_VERSION, setup=SCHEMA):
+async def open_sessions(setup=SCHEMA):
     """Return a session with the setting, and another one without it."""
-    database = Database(version)
+    database = Database()
     other = await database.session()
     assert not (await outcome(other, setup)).error
     return await database.kv.new_session("root", "defaultdb", {"txndb.compatibility": "postgres18"}), other
@@ -145,14 +144,14 @@ def test_statement_after_a_concurrent_change_behaves_as_in_postgres(number, post
 NUMBERS = "CREATE TABLE t (k int PRIMARY KEY, v int); INSERT INTO t SELECT n, n FROM generate_series(1, 20) n"
 
 
-def play(*steps, setup=NUMBERS, version=BINARY_VERSION):
+def play(*steps, setup=NUMBERS):
     """Run steps of the form (session, SQL, expected answer). The session "a" has the setting, and "b" has not.
 
     A step without an expected answer must succeed. A single value stands for a result with one row.
     """
 
     async def scenario():
-        sessions = dict(zip("ab", await open_sessions(version, setup), strict=True))
+        sessions = dict(zip("ab", await open_sessions(setup), strict=True))
         for name, sql, *expected in steps:
             actual = await answer(sessions[name], sql)
             if not expected:
@@ -175,13 +174,10 @@ def test_write_skew_is_possible_and_reads_block_no_writer():
     )
 
 
-@pytest.mark.parametrize(("name", "version"), [("b", BINARY_VERSION), ("a", Since.SNAPSHOT_ISOLATION - 1)])
-def test_repeatable_read_stays_serializable_without_the_setting_or_the_cluster_version(name, version):
-    writer = "a" if name == "b" else "b"
+def test_repeatable_read_stays_serializable_without_the_setting():
     play(
-        (name, f"SET txndb.reader_yield_after = 0; {BEGIN}; SELECT * FROM t"),
-        (writer, "SET lock_timeout = '10ms'; UPDATE t SET v = 0", "55P03"),
-        version=version,
+        ("b", f"SET txndb.reader_yield_after = 0; {BEGIN}; SELECT * FROM t"),
+        ("a", "SET lock_timeout = '10ms'; UPDATE t SET v = 0", "55P03"),
     )
 
 

@@ -1,4 +1,4 @@
-"""Tests of subscription connection strings, password redaction, malformed messages and the cluster version check."""
+"""Tests of subscription connection strings, password redaction and malformed messages."""
 
 import struct
 
@@ -6,10 +6,8 @@ import pytest
 from msgspec.structs import replace
 from psycopg.conninfo import conninfo_to_dict
 
-from tests.support.sql.harness import Database, error_of, run_async
 from txndb.client.target import parse_target
 from txndb.errors import ProtocolError, SqlError
-from txndb.releases.versions import Since
 from txndb.shell.migrate.address import connection_string
 from txndb.sql.session.shared.redaction import fingerprint, for_log
 from txndb.sql.subscriptions.conninfo import Conninfo
@@ -101,16 +99,3 @@ def test_replication_message_of_the_wrong_length_is_a_protocol_error(payload):
     for damaged in (payload + b"\0", *(payload[:length] for length in range(len(payload)))):
         with pytest.raises(ProtocolError):
             parse_message(damaged)
-
-
-def test_subscriptions_are_rejected_before_the_cluster_upgrade():
-    statement = "CREATE SUBSCRIPTION s CONNECTION 'host=a user=b' PUBLICATION p WITH (connect = false)"
-
-    async def run():
-        db = Database(Since.LOGICAL_REPLICATION - 1)
-        session = await db.session()
-        assert (await error_of(session, statement)).code == "0A000"
-        await db.upgrade(Since.LOGICAL_REPLICATION)
-        await session.execute(statement)
-
-    run_async(run())

@@ -1,4 +1,4 @@
-"""An index method's record alone decides its version gate, its row in pg_am and the clauses that DDL accepts."""
+"""An index method's record alone decides its row in pg_am and the clauses that DDL accepts."""
 
 from __future__ import annotations
 
@@ -6,10 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from tests.support.sql.harness import Database, error_of, rows, run_async
-from txndb.releases.versions import BINARY_VERSION
 from txndb.sql.types.index_methods import INDEX_METHODS, IndexMethod, Storage
 
-TOY = IndexMethod("toy", oid=14299, storage=Storage.ORDERED, since=BINARY_VERSION)
+TOY = IndexMethod("toy", oid=14299, storage=Storage.ORDERED)
 STATEMENTS = {
     "can_order": "CREATE INDEX ON t USING toy (a DESC)",
     "can_unique": "CREATE UNIQUE INDEX ON t USING toy (a)",
@@ -21,17 +20,13 @@ STATEMENTS = {
 """A statement that needs each flag."""
 
 
-def test_new_method_waits_for_its_cluster_version(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_indexes_and_constraints_of_a_new_method_are_listed_with_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(INDEX_METHODS, TOY.name, replace(TOY, can_exclude=True))
     statements = ("CREATE INDEX ON t USING toy (a)", STATEMENTS["can_exclude"])
 
     async def scenario() -> None:
-        database = Database(version=TOY.since - 1)
-        session = await database.session()
+        session = await Database().session()
         await session.execute("CREATE TABLE t (a int)")
-        for statement in statements:
-            assert "USING toy cannot be created before" in (await error_of(session, statement)).message
-        await database.upgrade(TOY.since)
         for statement in statements:
             await session.execute(statement)
         listed = (

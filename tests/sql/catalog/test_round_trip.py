@@ -32,7 +32,7 @@ async def compare(statements):
 
     Return the number of queries that were checked in this way.
     """
-    db = Database(version=5)
+    db = Database()
     compared = 0
     session = await db.session()
     for sql in statements:

@@ -3,8 +3,7 @@
 import pytest
 
 import txndb
-from tests.support.sql.harness import Database, error_of, new_session, outcome, rows, run_async
-from txndb.releases.versions import Since
+from tests.support.sql.harness import error_of, new_session, outcome, rows, run_async
 
 FUNCTION = "CREATE OR REPLACE FUNCTION {}(text) RETURNS text LANGUAGE sql {} AS 'SELECT {}'"
 SETUP = (
@@ -51,15 +50,3 @@ def test_a_marked_function_becomes_mutable_with_a_warning_while_an_index_uses_it
         conn.execute(FUNCTION.format("marked", "", "$1 || random()"))
         [warning] = conn.notices
         assert warning.startswith("WARNING:  function marked(text) is not immutable, but an index")
-
-
-def test_an_unmarked_function_needs_the_cluster_version():
-    async def run():
-        database = Database(Since.IMMUTABLE_BODIES - 1)
-        session = await database.session()
-        await outcome(session, "; ".join(SETUP))
-        assert (await error_of(session, "CREATE INDEX ON page (slug(title))")).code == "42P17"
-        await database.upgrade(Since.IMMUTABLE_BODIES)
-        await session.execute("CREATE INDEX ON page (slug(title))")
-
-    run_async(run())

@@ -119,25 +119,6 @@ def test_serialization_failure_on_a_collated_key_reports_the_table_name():
     run_async(run())
 
 
-@pytest.mark.parametrize(
-    "statement",
-    [
-        'CREATE TABLE u (s text COLLATE "de-x-icu")',
-        'CREATE TABLE u (s text) PARTITION BY RANGE (s COLLATE "de-x-icu")',
-        'CREATE INDEX ON t (s COLLATE "de-x-icu")',
-        "CREATE TABLE u AS SELECT ctid AS place FROM t",
-    ],
-)
-def test_collations_and_tid_columns_are_rejected_before_the_cluster_upgrade(statement):
-    async def run():
-        db = Database(version=Since.COLLATIONS - 1)
-        session = await db.session()
-        await session.execute("CREATE TABLE t (s text)")
-        assert (await error_of(session, statement)).code == "0A000"
-
-    run_async(run())
-
-
 JSONB_ORDERS = {
     "SELECT k FROM t ORDER BY j": [1, 2, 3],
     "SELECT k FROM t ORDER BY j LIMIT 1": [1],

@@ -7,7 +7,6 @@ import asyncio
 import pytest
 
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
-from txndb.releases.versions import Since
 from txndb.sql.catalog.large_objects import LargeObjectStore
 from txndb.sql.ddl.index_data.garbage import collect_garbage
 
@@ -85,22 +84,9 @@ def test_missing_chunk_is_an_error_and_dropping_the_database_deletes_the_rest() 
     run_async(run())
 
 
-def test_new_storage_needs_the_cluster_version_and_files_are_refused() -> None:
+def test_files_are_refused_and_a_users_function_keeps_its_name() -> None:
     async def run() -> None:
-        db = Database(version=Since.LARGE_OBJECTS - 1)
-        session = await db.session()
-        await session.execute("CREATE VIEW v AS SELECT 'pg_class'::regclass")
-        gated = (
-            "SELECT lo_create(0)",
-            "ALTER DEFAULT PRIVILEGES GRANT SELECT ON LARGE OBJECTS TO PUBLIC",
-            "CREATE TABLE t (c regclass)",
-            "CREATE DATABASE x TEMPLATE defaultdb",
-        )
-        for sql in gated:
-            assert "before all members" in (await error_of(session, sql)).message
-        await db.upgrade(Since.LARGE_OBJECTS)
-        for sql in gated:
-            await session.execute(sql)
+        session = await Database().session()
         for sql in (
             "SELECT lo_import('f')",
             "SELECT lo_export(1, 'f')",

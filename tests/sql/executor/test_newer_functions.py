@@ -1,4 +1,4 @@
-"""The functions that came after PostgreSQL 15 change no call of a user's function, and wait for the cluster version."""
+"""The functions that came after PostgreSQL 15 change no call of a user's function."""
 
 from contextlib import closing
 
@@ -6,7 +6,6 @@ import pytest
 
 import txndb
 from tests.support.sql.harness import Database, outcome, run_async
-from txndb.releases.versions import Since
 
 
 @pytest.fixture
@@ -79,7 +78,7 @@ def test_system_user_is_the_session_user_without_the_setting(connection):
     assert row(connection, definition) == ('CHECK (("system_user" > 0))',)
 
 
-GATED_QUERIES = (
+NEWER_QUERIES = (
     "SELECT to_bin(1)",
     "SELECT any_value(1)",
     "SELECT 1::bytea",
@@ -95,41 +94,33 @@ GATED_QUERIES = (
 )
 
 
-def test_definitions_cannot_use_newer_expressions_until_the_cluster_is_upgraded():
+def test_definitions_can_use_newer_expressions():
     async def run():
-        database = Database(version=Since.EXPRESSIONS_OF_18 - 1)
-        session = await database.session()
+        session = await Database().session()
         assert (await outcome(session, "CREATE TABLE t (k uuid DEFAULT uuidv7())")).error == ""
         body = "CREATE OR REPLACE PROCEDURE p() BEGIN ATOMIC {}; END"
-        for query in GATED_QUERIES:
+        for query in NEWER_QUERIES:
             assert (await outcome(session, query)).error == ""
-            refused = await outcome(session, body.format(query))
-            assert refused.error == "0A000" and "before all members" in refused.message, query
-        await database.upgrade(Since.EXPRESSIONS_OF_18)
-        for query in GATED_QUERIES:
             assert (await outcome(session, body.format(query))).error == ""
 
     run_async(run())
 
 
 @pytest.mark.parametrize(
-    ("query", "error"),
+    "query",
     [
-        ("SELECT * FROM ROWS FROM (json_to_record('{}') AS (a int)) WITH ORDINALITY", "0A000"),
-        ("SELECT a FROM t GROUP BY id, ROLLUP (b)", "0A000"),
-        ("INSERT INTO t VALUES (1) ON CONFLICT (a) WHERE b > 1 DO NOTHING", "42P10"),
+        "SELECT * FROM ROWS FROM (json_to_record('{}') AS (a int)) WITH ORDINALITY",
+        "SELECT a FROM t GROUP BY id, ROLLUP (b)",
+        "INSERT INTO t VALUES (1) ON CONFLICT (a) WHERE b > 1 DO NOTHING",
     ],
 )
-def test_definitions_cannot_use_wider_queries_until_the_cluster_is_upgraded(query, error):
+def test_definitions_can_use_wider_queries(query):
     async def run():
-        database = Database(version=Since.WIDER_QUERIES - 1)
-        session = await database.session()
+        session = await Database().session()
         await session.execute("CREATE TABLE t (id int PRIMARY KEY, a int, b int)")
         await session.execute("CREATE UNIQUE INDEX ON t (a) WHERE b > 0")
         definition = f"CREATE PROCEDURE p() BEGIN ATOMIC {query}; END"
         assert (await outcome(session, query)).error == ""
-        assert (await outcome(session, definition)).error == error
-        await database.upgrade(Since.WIDER_QUERIES)
         assert (await outcome(session, definition)).error == ""
         await session.execute("DELETE FROM t")
         assert (await outcome(session, "CALL p()")).error == ""

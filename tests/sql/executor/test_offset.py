@@ -5,11 +5,8 @@ from __future__ import annotations
 from itertools import product
 from unittest.mock import patch
 
-import pytest
-
 from tests.support.sql.harness import Database, rows, run_async
 from txndb.ranges.reading import ReplicaReader
-from txndb.releases.versions import Since
 from txndb.sql.executor.operators.scan import Fetcher
 
 WINDOWS = (
@@ -26,10 +23,9 @@ WINDOWS = (
 )
 
 
-@pytest.mark.parametrize("version", [Since.LIMITED_PAGES - 1, Since.LIMITED_PAGES])
-def test_limit_and_offset_return_a_slice_of_the_ordered_rows(version: int) -> None:
+def test_limit_and_offset_return_a_slice_of_the_ordered_rows() -> None:
     async def scenario() -> None:
-        session = await Database(version).session()
+        session = await Database().session()
         await session.execute("CREATE TABLE t (k int PRIMARY KEY, v int UNIQUE, note text)")
         await session.execute("INSERT INTO t SELECT g, g * 7 % 601, 'n' FROM generate_series(1, 600) g")
         await session.execute("ALTER TABLE t SPLIT AT VALUES (280)")
@@ -52,4 +48,4 @@ def test_limit_and_offset_return_a_slice_of_the_ordered_rows(version: int) -> No
         ReplicaReader, "_last_page", autospec=True, side_effect=ReplicaReader._last_page
     ) as backward:
         run_async(scenario())
-    assert backward.called == (version >= Since.LIMITED_PAGES)
+    assert backward.called

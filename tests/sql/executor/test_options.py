@@ -1,4 +1,4 @@
-"""Tests of what DDL options and settings do, when they produce warnings, and which cluster version they require.
+"""Tests of what DDL options and settings do, and when they produce warnings.
 
 These tests do not compare txndb with PostgreSQL.
 """
@@ -9,13 +9,6 @@ import pytest
 
 from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb.errors import SqlError
-from txndb.releases.versions import Since
-from txndb.sql.catalog.descriptors import encode_descriptor
-
-
-def database(version=Since.RECORDED_OPTIONS):
-    db = Database(version=version)
-    return db
 
 
 async def warnings_of(session, sql):
@@ -32,7 +25,7 @@ async def connect_error_code(db, name, user):
 
 def test_database_connection_limits_are_enforced():
     async def run():
-        db = database()
+        db = Database()
         root = await db.session()
         await root.execute("CREATE USER ann")
         await root.execute("CREATE DATABASE x ALLOW_CONNECTIONS false CONNECTION LIMIT 1")
@@ -45,24 +38,6 @@ def test_database_connection_limits_are_enforced():
         await (await db.session("x", "root")).close()
         await first.close()
         await db.session("x", "ann")
-
-    run_async(run())
-
-
-def test_older_cluster_version_accepts_table_and_index_options_without_storing_them():
-    async def run():
-        db = database(Since.RECORDED_OPTIONS - 1)
-        session = await db.session()
-        for sql in (
-            'CREATE UNLOGGED TABLE t (a serial PRIMARY KEY WITH (fillfactor = 50), b text COLLATE "C")',
-            "CREATE INDEX ON t (b text_pattern_ops) WITH (fillfactor = 70)",
-            "ALTER TABLE t SET (fillfactor = 70), REPLICA IDENTITY FULL, CLUSTER ON t_pkey, ALTER b SET STORAGE MAIN",
-        ):
-            await session.execute(sql)
-        assert len(await warnings_of(session, "CREATE DATABASE x ALLOW_CONNECTIONS false")) == 1
-        assert (await error_of(session, "ALTER DATABASE x CONNECTION LIMIT 1")).code == "0A000"
-        catalog = await db.catalog()
-        assert not any(b"recorded" in encode_descriptor(one) for one in catalog.descriptors.values())
 
     run_async(run())
 
@@ -81,7 +56,7 @@ def test_older_cluster_version_accepts_table_and_index_options_without_storing_t
 )
 def test_accepted_but_ignored_option_produces_a_warning(sql, reason):
     async def run():
-        found = await warnings_of(await database().session(), sql)
+        found = await warnings_of(await Database().session(), sql)
         assert [f"has no effect: {reason}" in message for message in found] == [True] * bool(reason)
 
     run_async(run())
@@ -89,7 +64,7 @@ def test_accepted_but_ignored_option_produces_a_warning(sql, reason):
 
 def test_show_returns_the_effective_value_of_a_setting():
     async def run():
-        db = database()
+        db = Database()
         session = await db.session()
         assert len(await warnings_of(session, "SET password_encryption = md5")) == 1
         assert await rows(session, "SHOW password_encryption") == [("scram-sha-256",)]
@@ -100,7 +75,7 @@ def test_show_returns_the_effective_value_of_a_setting():
 
 def test_role_settings_can_disable_function_body_checks_and_asserts():
     async def run():
-        db = database()
+        db = Database()
         root = await db.session()
         await root.execute("ALTER ROLE root SET check_function_bodies = off")
         await root.execute("ALTER ROLE root SET plpgsql.check_asserts = off")
@@ -115,7 +90,7 @@ def test_role_settings_can_disable_function_body_checks_and_asserts():
 
 def test_plpgsql_stays_installed_when_an_old_dump_tries_to_drop_it():
     async def run():
-        session = await database().session()
+        session = await Database().session()
         assert (await error_of(session, "DROP EXTENSION plpgsql")).code == "0A000"
         assert await warnings_of(session, "DROP EXTENSION IF EXISTS plpgsql") == [
             "the extension plpgsql cannot be dropped, skipping"

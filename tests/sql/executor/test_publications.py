@@ -2,10 +2,9 @@
 
 import pytest
 
-from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
+from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.encoding.keys import data_span, prefix_end, table_prefix
 from txndb.errors import FeatureNotSupportedError
-from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.executor.writes.transient_rows import decode_transient
@@ -158,17 +157,5 @@ def test_dropping_a_database_drops_its_publications():
         assert await rows(session, "SELECT * FROM pg_publication") == []
         await session.execute("DROP DATABASE other")
         assert "p" not in [descriptor.name for descriptor in (await db.catalog()).descriptors.values()]
-
-    run_async(run())
-
-
-@pytest.mark.parametrize("statement", ["CREATE PUBLICATION p", "CREATE TABLE t (position pg_lsn)"])
-def test_publications_and_pg_lsn_columns_are_rejected_before_the_cluster_upgrade(statement):
-    async def run():
-        db = Database(Since.LOGICAL_REPLICATION - 1)
-        session = await db.session()
-        assert (await error_of(session, statement)).code == "0A000"
-        await db.upgrade(Since.LOGICAL_REPLICATION)
-        await session.execute(statement)
 
     run_async(run())

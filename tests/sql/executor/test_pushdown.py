@@ -64,9 +64,8 @@ def test_results_are_the_same_with_and_without_pushdown(monkeypatch: pytest.Monk
     async def run() -> None:
         session = await _session()
         pushed_down = [await _rows(session, sql) for sql in QUERIES]
-        for version in (5, 1):
-            monkeypatch.setattr(SnapshotReads, "can_push_down", lambda *args, v=version: args[3] <= v)
-            assert pushed_down == [await _rows(session, sql) for sql in QUERIES]
+        monkeypatch.setattr(SnapshotReads, "can_push_down", lambda *args: False)
+        assert pushed_down == [await _rows(session, sql) for sql in QUERIES]
 
     run_async(run())
 

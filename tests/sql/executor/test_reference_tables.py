@@ -11,7 +11,6 @@ import pytest
 
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.memory.budget import MemoryKind
-from txndb.releases.versions import Since
 from txndb.sql.executor.references import cache, view
 from txndb.sql.session.blocks import reference_tables
 
@@ -357,13 +356,5 @@ def test_what_cannot_be_a_reference_table_is_refused():
             assert (await error_of(session, statement)).code == "0A000", statement
         assert (await error_of(session, f"DROP {REFERENCE}")).code == "55000"
         assert (await error_of(session, "ALTER TABLESPACE g RENAME TO txndb_reference")).code == "42710"
-
-    run_async(check())
-
-
-def test_reference_tables_need_their_cluster_version():
-    async def check():
-        session = await Database(Since.REFERENCE_TABLES - 1).session()
-        assert (await error_of(session, PRICES)).code == "0A000"
 
     run_async(check())

@@ -11,7 +11,6 @@ from tests.fuzz.differential.graphs import Graph, GraphChanges
 from tests.fuzz.differential.tree import POSTGRES
 from tests.support.breadth import first_seeds_in_gate
 from tests.support.sql.harness import Database, error_of, new_session, outcome, rows, run_async
-from txndb.releases.versions import Since
 from txndb.sql.executor.constraints import child_search, constraint_queue
 from txndb.sql.executor.constraints.lookahead import NO_LOOKAHEAD
 
@@ -167,18 +166,6 @@ def test_unrelated_ddl_in_a_trigger_does_not_make_a_cascade_scan_again(scanned_k
 
 COLLATED_PARENT = """CREATE TABLE town (name text); CREATE UNIQUE INDEX ON town (name COLLATE "sv-x-icu")"""
 COLLATED_CHILD = "CREATE TABLE stop (town text REFERENCES town (name))"
-
-
-def test_foreign_key_to_an_index_with_a_collation_waits_for_its_cluster_version():
-    async def scenario():
-        database = Database(Since.COLLATED_REFERENCES - 1)
-        session = await database.session()
-        await outcome(session, COLLATED_PARENT)
-        refused = await outcome(session, COLLATED_CHILD)
-        await database.upgrade(Since.COLLATED_REFERENCES)
-        return refused.error, (await outcome(session, COLLATED_CHILD)).error
-
-    assert run_async(scenario()) == ("0A000", "")
 
 
 @pytest.mark.parametrize(

@@ -314,32 +314,6 @@ def test_nearest_neighbor_search_ignores_dimension_mismatches_in_rows_that_the_f
     run_async(run())
 
 
-def test_new_extension_types_and_indexes_are_rejected_before_the_cluster_upgrade():
-    async def run():
-        database = Database(version=7)
-        session = await database.session()
-        await session.execute("CREATE TABLE t (a int, r int4range, s text, v tsvector)")
-        for sql in (
-            *("CREATE EXTENSION vector", "ALTER TABLE t ADD e vector(3)", "ALTER TABLE t ADD h hstore[]"),
-            *(
-                "CREATE INDEX ON t USING gist (r)",
-                "CREATE INDEX ON t USING gin (a)",
-                "CREATE INDEX ON t ((s::hstore))",
-            ),
-            "CREATE TRIGGER g BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION tsvector_update_trigger(v, 'a.b', s)",
-        ):
-            assert (await outcome(session, sql)).error == "0A000", sql
-        await database.upgrade(8)
-        await session.execute("ALTER TABLE t ADD e vector(3)")
-        for sql in (
-            "ALTER TABLE t ADD h halfvec",
-            "CREATE INDEX ON t USING hnsw ((e::halfvec(3)) halfvec_l2_ops)",
-        ):
-            assert (await outcome(session, sql)).error == "0A000", sql
-
-    run_async(run())
-
-
 def test_stored_format_of_vector_index_entries_does_not_change():
     columns = (ColumnDesc(0, "k", 23), ColumnDesc(1, "v", VECTOR.oid, 2))
     lists = tuple(quantize(np.array(one), 63) for one in ([0, 1], [5, -2]))

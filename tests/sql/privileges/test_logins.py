@@ -39,22 +39,6 @@ def test_roles_stored_by_older_releases_remain_superusers():
     assert (role.superuser, role.login, role.verifier) == (True, True, "")
 
 
-def test_roles_privileges_and_policies_are_rejected_before_the_cluster_upgrade():
-    async def work():
-        db = Database(version=2)
-        root = await db.session()
-        await root.execute("CREATE TABLE t (k int)")
-        for sql in (
-            "CREATE ROLE a",
-            "ALTER ROLE postgres NOSUPERUSER",
-            "REVOKE ALL ON t FROM PUBLIC",
-            "CREATE POLICY p ON t",
-        ):
-            assert (await error_of(root, sql)).code == "0A000"
-
-    run_async(work())
-
-
 def test_login_lookup_reflects_changes_to_the_role():
     async def work():
         db = Database()

@@ -8,7 +8,6 @@ from collections import Counter
 import pytest
 
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
-from txndb.releases.versions import Since
 from txndb.sql.backup.protected_timestamps import read_protected_timestamps
 
 SERIES = "FROM generate_series(1, 60) i"
@@ -361,14 +360,5 @@ def test_calls_share_a_protection_that_outlasts_a_read_only_transaction() -> Non
         assert 1 <= len(protections) <= 2  # A new period may have begun between two calls.
         day_later_us = calls[0][0][2] + 25 * 3600 * 10**6
         assert any(protected.is_in_force(day_later_us, 0) for protected in protections)
-
-    run_async(scenario())
-
-
-def test_function_needs_the_cluster_version() -> None:
-    async def scenario() -> None:
-        session = await Database(Since.SNAPSHOT_PARTITIONS - 1).session()
-        await run(session, "CREATE TABLE t ()")
-        assert (await error_of(session, "SELECT * FROM txndb_partitions('t')")).code == "0A000"
 
     run_async(scenario())

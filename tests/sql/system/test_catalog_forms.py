@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from tests.support.sql.harness import Database, error_of, rows, run_async
-from txndb.releases.versions import Since
 from txndb.sql.system.relations import read_relations
 
 
@@ -37,18 +36,6 @@ def test_every_system_relation_of_postgres_18_can_be_read() -> None:
         for relation in read_relations(18):
             result = await session.execute(f"SELECT * FROM {relation.schema}.{relation.name} LIMIT 1")
             assert [column.name for column in result.columns or ()] == [one.name for one in relation.columns]
-
-    run_async(scenario())
-
-
-def test_a_view_of_the_newer_catalog_waits_for_the_cluster_version() -> None:
-    async def scenario() -> None:
-        db = Database(version=Since.POSTGRES_18_OBJECTS - 1)
-        session = await db.postgres18_session()
-        create = "CREATE VIEW v AS SELECT relallfrozen FROM pg_class"
-        assert (await error_of(session, create)).code == "0A000"
-        await db.upgrade(Since.POSTGRES_18_OBJECTS)
-        await session.execute(create)
 
     run_async(scenario())
 

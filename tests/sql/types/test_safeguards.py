@@ -1,10 +1,10 @@
-"""A type's definition decides its version gates. These tests cover each new type without naming it."""
+"""A type's definition decides its safeguards. These tests cover each new type without naming it."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.support.sql.harness import Database, error_of, rows, run_async
+from tests.support.sql.harness import Database, rows, run_async
 from txndb.sql.functions.registry import FUNCTIONS
 from txndb.sql.system.builtin import btree_class
 from txndb.sql.types.core import DEFINITIONS, TypeDefinition
@@ -22,16 +22,12 @@ USES = (
 
 
 @pytest.mark.parametrize("definition", NEW_TYPES, ids=lambda definition: definition.name)
-def test_every_stored_use_of_a_new_type_waits_for_its_cluster_version(definition: TypeDefinition) -> None:
+def test_every_use_of_a_new_type_can_be_stored(definition: TypeDefinition) -> None:
     statements = [use.format(type=definition.name) for use in USES]
 
     async def scenario() -> None:
-        database = Database(version=definition.since - 1)
-        session = await database.session()
+        session = await Database().session()
         assert await rows(session, f"SELECT NULL::{definition.name} IS NULL") == [(True,)]
-        for statement in statements:
-            assert "before all members" in (await error_of(session, statement)).message, statement
-        await database.upgrade(definition.since)
         for statement in statements:
             await session.execute(statement)
 
@@ -39,11 +35,11 @@ def test_every_stored_use_of_a_new_type_waits_for_its_cluster_version(definition
 
 
 @pytest.mark.parametrize("definition", NEW_TYPES, ids=lambda definition: definition.name)
-def test_functions_of_a_new_type_have_its_gate_and_yield_to_users(definition: TypeDefinition) -> None:
+def test_functions_of_a_new_type_yield_to_users(definition: TypeDefinition) -> None:
     for overloads in FUNCTIONS.values():
         for function in overloads:
             if definition.oid in (*function.args, function.result.oid):
-                assert function.stored_since >= definition.since and function.always_yields, function.name
+                assert function.always_yields, function.name
 
 
 def test_every_ordered_column_type_has_a_default_btree_class() -> None:
