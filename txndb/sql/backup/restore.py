@@ -81,7 +81,7 @@ class RestoreCheckpoint(msgspec.Struct, frozen=True):
     sha256: str = ""
     """The checksum of the last file restored, which shows on resuming whether the backup has been replaced."""
     cluster_version: int = 0
-    """The version that was in use on the node which restored that file."""
+    """Nothing reads this, but stored checkpoints have it."""
 
 
 def moved_indexes(selection: Selection, ids: Mapping[int, int]) -> dict[IndexLocation, IndexLocation]:

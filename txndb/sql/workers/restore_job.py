@@ -11,7 +11,6 @@ from collections.abc import Iterable
 from functools import partial
 
 import msgspec
-from msgspec.structs import replace
 
 from txndb.encoding.locations import IndexLocation
 from txndb.errors import SqlError, sql_error
@@ -199,10 +198,8 @@ class _RestoreRun:
             try:
                 first = saved[0] if saved else RestoreCheckpoint()
                 moved = dict(self._details.indexes)
-                await self.restore.copy(
-                    moved, partial(self._ingest, claim), first, partial(self._save, claim)
-                )
-                await self._finish_ingest(moved.values(), first.cluster_version)
+                await self.restore.copy(moved, partial(self._ingest, claim), first, claim.save_checkpoint)
+                await self._finish_ingest(moved.values())
             except BaseException:
                 self._session.services.host.spawn(
                     self._mark_late_rows(claim.id), f"late rows of job {claim.id}"
@@ -221,13 +218,10 @@ class _RestoreRun:
         finally:
             await txn.rollback()
 
-    async def _save(self, claim: Claim, checkpoint: RestoreCheckpoint) -> None:
-        await claim.save_checkpoint(replace(checkpoint, cluster_version=self._kv.version_in_use))
-
-    async def _finish_ingest(self, indexes: Iterable[IndexLocation], earlier_version: int) -> None:
+    async def _finish_ingest(self, indexes: Iterable[IndexLocation]) -> None:
         txn = self._kv.begin()
         try:
-            await txn.finish_ingest([span for index in indexes for span in index.spans], earlier_version)
+            await txn.finish_ingest([span for index in indexes for span in index.spans])
         finally:
             await txn.rollback()
 
