@@ -215,8 +215,3 @@ class ConnectionState:
     def must_be_open(self) -> None:
         """Raise `InterfaceError` if `close` was called."""
         self._session.must_be_open()
-
-
-def session_of(connection: ConnectionState) -> ProtocolSession:
-    """Return the session beneath a connection, even if the program has replaced `protocol_session`."""
-    return connection._session

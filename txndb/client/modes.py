@@ -93,8 +93,6 @@ class TransactionModes:
         self.none_means_autocommit = not autocommit
         self.is_guessed = False
         """Whether `autocommit` depends on how rule 2 has read a None."""
-        self.clauses: dict[str, str] = {}
-        """The words that follow BEGIN, by their aspect: "isolation", "access" or "deferrable"."""
         self.begin_message = frontend.query("BEGIN")
         self.settings: dict[str, str] = {}
         """The session parameters that give these modes to statements which the driver sends without BEGIN."""
@@ -126,34 +124,29 @@ class TransactionModes:
         if level is not None and not is_sqlite_level(level):
             self.none_means_autocommit = False
         self.isolation_level = level
-        name = _level_name(level)
-        self.set_clause("isolation", f"ISOLATION LEVEL {name}" if name in _POSTGRES_LEVELS else "")
-        self._update_settings()
+        self._write_sql()
 
     def set_read_only(self, value: Switch) -> None:
         self.read_only = _parse_switch("read_only", value)
-        self.set_clause("access", {True: "READ ONLY", False: "READ WRITE", None: ""}[self.read_only])
-        self._update_settings()
+        self._write_sql()
 
     def set_deferrable(self, value: Switch) -> None:
         self.deferrable = _parse_switch("deferrable", value)
-        self.set_clause(
-            "deferrable", {True: "DEFERRABLE", False: "NOT DEFERRABLE", None: ""}[self.deferrable]
-        )
-        self._update_settings()
+        self._write_sql()
 
-    def set_clause(self, aspect: str, words: str) -> None:
-        self.clauses = self.clauses | {aspect: words}  # A copy of these modes shares the old dict.
-        self.begin_message = frontend.query(" ".join(["BEGIN", *filter(None, self.clauses.values())]))
-
-    def _update_settings(self) -> None:
+    def _write_sql(self) -> None:
+        words = ["BEGIN"]
         settings = {}
         if (level := _level_name(self.isolation_level)) in _POSTGRES_LEVELS:
+            words.append(f"ISOLATION LEVEL {level}")
             settings["default_transaction_isolation"] = level.lower()
         if self.read_only is not None:
+            words.append("READ ONLY" if self.read_only else "READ WRITE")
             settings["default_transaction_read_only"] = "on" if self.read_only else "off"
         if self.deferrable is not None:
+            words.append("DEFERRABLE" if self.deferrable else "NOT DEFERRABLE")
             settings["default_transaction_deferrable"] = "on" if self.deferrable else "off"
+        self.begin_message = frontend.query(" ".join(words))
         self.settings = settings
 
     # rule 3

@@ -233,18 +233,6 @@ class ProtocolSession:
             return "E" if self.lost else "I"
         return self.wire.status
 
-    @property
-    def autocommit(self) -> bool:
-        return self.modes.autocommit
-
-    @autocommit.setter
-    def autocommit(self, value: bool) -> None:
-        self.modes.set_autocommit(value)
-
-    def begin_with(self, modes: str) -> None:
-        """Send these words, such as "READ ONLY", with each BEGIN, until one of `self.modes` is set again."""
-        self.modes.begin_message = frontend.query(f"BEGIN {modes}".rstrip())
-
     async def begin(self) -> None:
         """Begin a transaction now, also under autocommit."""
         await self._ready_wire()

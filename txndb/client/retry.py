@@ -19,7 +19,6 @@ from collections.abc import Callable, Iterator
 from typing import Concatenate, Final, ParamSpec, TypeVar
 
 from txndb.client.connection import Connection, ConnectionState
-from txndb.client.connection_state import session_of
 from txndb.client.errors import Error, ProgrammingError
 from txndb.errors.sqlstate import SqlState
 
@@ -82,7 +81,7 @@ def without_autocommit(conn: ConnectionState) -> Iterator[None]:
     """
     if conn.in_transaction or not conn.replaying.acquire(blocking=False):
         raise ProgrammingError("run_transaction needs a connection that is not in a transaction")
-    modes = session_of(conn).modes
+    modes = conn.protocol_session.modes
     autocommit = modes.autocommit
     try:
         modes.autocommit = False

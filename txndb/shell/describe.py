@@ -14,7 +14,6 @@ from txndb.shell.runner import Runner
 _DATABASES: Final = """\
 SELECT d.datname AS "Name", pg_catalog.pg_get_userbyid(d.datdba) AS "Owner"{more}
 FROM pg_catalog.pg_database d WHERE d.datname ~ %s ORDER BY 1"""
-DATABASES: Final = _DATABASES.format(more="")
 # The columns for locales differ among PostgreSQL's versions, so they are read from the row as JSON.
 _DATABASE_DETAILS: Final = """, pg_catalog.pg_encoding_to_char(d.encoding) AS "Encoding",
   CASE to_jsonb(d) ->> 'datlocprovider' WHEN 'i' THEN 'icu' WHEN 'b' THEN 'builtin' ELSE 'libc' END
@@ -236,7 +235,7 @@ def relations(kinds: str, runner: Runner, argument: str, modifiers: str = "") ->
 
 def list_databases(runner: Runner, argument: str, modifiers: str = "") -> None:
     """List databases, with `+` also their locales, privileges and sizes."""
-    listing(_DATABASES.format(more=_DATABASE_DETAILS) if "+" in modifiers else DATABASES, runner, argument)
+    listing(_DATABASES.format(more=_DATABASE_DETAILS if "+" in modifiers else ""), runner, argument)
 
 
 def list_settings(runner: Runner, argument: str, modifiers: str = "") -> None:

@@ -13,7 +13,6 @@ from sqlalchemy.engine import AdaptedConnection
 
 from txndb import aio
 from txndb.client import Connection, Cursor
-from txndb.client.connection_state import session_of
 from txndb.client.placeholders import Parameters
 from txndb.client.protocol_session import ProtocolSession
 from txndb.client.queries import Query, query_text
@@ -51,7 +50,7 @@ class StreamingCursor(PooledCursor):
     def execute(self, sql: Query, parameters: Parameters | None = None) -> Self:
         hold = "WITH HOLD" if self._held else "WITHOUT HOLD"
         super().execute(f"DECLARE {self.name} NO SCROLL CURSOR {hold} FOR {query_text(sql)}", parameters)
-        self._declared_in = session_of(self._owner).ended_count
+        self._declared_in = self._owner.protocol_session.ended_count
         return super().execute(f"FETCH 0 FROM {self.name}")  # for the description
 
     def _fetch(self, count: int | str) -> list[Row]:
@@ -73,14 +72,14 @@ class StreamingCursor(PooledCursor):
         declared_in = self._declared_in
         self._declared_in = None
         # Closing a cursor that ended with its transaction would fail the next transaction.
-        exists = declared_in is not None and (self._held or declared_in == session_of(owner).ended_count)
+        exists = declared_in is not None and (self._held or declared_in == owner.protocol_session.ended_count)
         if exists and not owner.closed and owner.status != "E":
             super().execute(f"CLOSE {self.name}")
         super().close()
 
 
 def new_streaming_cursor(connection: Connection) -> StreamingCursor:
-    return StreamingCursor(connection, f"txndb_cursor_{next(session_of(connection).cursor_numbers)}")
+    return StreamingCursor(connection, f"txndb_cursor_{next(connection.protocol_session.cursor_numbers)}")
 
 
 class PooledConnection(Connection):
@@ -92,24 +91,6 @@ class PooledConnection(Connection):
         super().__init__(session)
         # Programs prepare a session when the pool makes it (SET search_path …), so the pool must see each new one.
         session.reconnects = False
-
-    @property
-    def modes(self) -> dict[str, str]:
-        """The words that are sent with BEGIN, by their aspect."""
-        return self._session.modes.clauses
-
-    @property
-    def ended_count(self) -> int:
-        """The number of calls of `commit` and `rollback`."""
-        return self._session.ended_count
-
-    def set_mode(self, aspect: str, words: str) -> None:
-        """Send `words`, such as "READ ONLY", with BEGIN, in place of those of the same `aspect`, such as "access"."""
-        self._session.modes.set_clause(aspect, words)
-
-    def streaming_cursor(self) -> StreamingCursor:
-        """Return a server-side cursor."""
-        return new_streaming_cursor(self)
 
 
 class AwaitingConnection(PooledConnection, AdaptedConnection):

@@ -16,7 +16,6 @@ from sqlalchemy.engine import URL, Engine
 
 import txndb
 from txndb.aio.waiting import AsyncioWaiter
-from txndb.client.connection_state import session_of
 from txndb.client.dial import Dialer
 from txndb.client.protocol_session import ConnectOptions, ProtocolSession, read_arguments
 from txndb.client.routing import dialer_for
@@ -129,7 +128,9 @@ class TxndbDialect(PGDialect):
                 connection.loaders.register(oid, bytes.decode)
 
     def is_disconnect(self, e: Exception, connection: Any, cursor: Any) -> bool:
-        return isinstance(e, txndb.Error) and connection is not None and session_of(connection).wire.closed
+        return (
+            isinstance(e, txndb.Error) and connection is not None and connection.protocol_session.wire.closed
+        )
 
     def do_ping(self, dbapi_connection: Any) -> bool:
         autocommit = dbapi_connection.autocommit
@@ -160,18 +161,18 @@ class TxndbDialect(PGDialect):
         return bool(dbapi_conn.autocommit)
 
     def set_readonly(self, connection: Any, value: bool) -> None:
-        session_of(connection).modes.set_read_only(value or None)
+        connection.protocol_session.modes.set_read_only(value or None)
         if value and connection.in_transaction:  # A handler of the pool's events has left a transaction open.
             connection.execute("SET TRANSACTION READ ONLY")
 
     def get_readonly(self, connection: Any) -> bool:
-        return session_of(connection).modes.clauses.get("access") == "READ ONLY"
+        return connection.protocol_session.modes.read_only is True
 
     def set_deferrable(self, connection: Any, value: bool) -> None:
-        session_of(connection).modes.set_deferrable(value or None)
+        connection.protocol_session.modes.set_deferrable(value or None)
 
     def get_deferrable(self, connection: Any) -> bool:
-        return session_of(connection).modes.clauses.get("deferrable") == "DEFERRABLE"
+        return connection.protocol_session.modes.deferrable is True
 
 
 class AsyncTxndbDialect(TxndbDialect):
