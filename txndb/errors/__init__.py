@@ -132,12 +132,6 @@ class RetryError(TxndbError, sqlstate=SqlState.SERIALIZATION_FAILURE, retryable=
         return self
 
 
-class TransactionTooLongError(RetryError):
-    """The transaction ran for longer than one that writes may. The server does not repeat it."""
-
-    cause = RetryCause.TOO_OLD
-
-
 class KeyExistsError(RetryError):
     """A transaction assumed without reading that a key was absent (`Txn.expect_absent`), and that could not be
     confirmed.

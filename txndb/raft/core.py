@@ -196,7 +196,7 @@ class Raft:
         self.quiesced_us = now_us
         """When this replica last quiesced its group as leader."""
         self._quiescence = 0
-        """The number of a leader's present quiescence, or 0 if node heartbeats do not cover it."""
+        """The number of a leader's present quiescence, or 0 while it is awake."""
         self._support = support or NodeSupport()
         self._cover = Cover(self._support, options.group)
         self.failed_elections = 0
@@ -957,8 +957,6 @@ class Raft:
         if peer.acked_us < sent_us <= now_us and sent_us >= self._lease_floor_us:
             peer.acked_us = sent_us
             self._lease_us = None
-            if not 0 < peer.round_trip_us <= now_us - sent_us:
-                peer.round_trip_us = now_us - sent_us
 
     def renew_lease(self, now_us: int) -> bool:
         """Extend a quiescent leader's lease by the replies to node heartbeats, and ask for further heartbeats (Z2).
@@ -987,13 +985,6 @@ class Raft:
             ):
                 peer.acked_us = support.acked_us
                 self._lease_us = None
-
-    def is_quorum_within(self, round_trip_us: int) -> bool:
-        """Return whether a majority of voters has a best round-trip time within `round_trip_us`. Peers that have not
-        answered yet count as within it.
-        """
-        far = [peer.replica for peer in self._peers if peer.round_trip_us > round_trip_us]
-        return quorum.holds(self.config, lambda voter: voter not in far)
 
     def _has_active_quorum(self, window_us: int) -> bool:
         """Return whether a majority of the voters has shown signs of life in the last `window_us`."""

@@ -46,7 +46,6 @@ class Progress:
         "probe_sent",
         "quiescence",
         "replica",
-        "round_trip_us",
         "state",
         "told_commit",
     )
@@ -78,8 +77,6 @@ class Progress:
         """When the last message from the peer arrived. Unlike `active_us`, this is not advanced for a peer that is
         merely busy.
         """
-        self.round_trip_us = 0
-        """The shortest time in which the peer has acknowledged a message, or 0 if it has acknowledged none."""
 
     def may_send(self, inflight_max: int, bytes_max: int) -> bool:
         """Return whether an append with entries may be sent now. If none is in flight, it may have any size."""

@@ -48,7 +48,7 @@ OVERDUE_US: Final = 250_000
 
 
 class NodeHeartbeat(msgspec.Struct, frozen=True, array_like=True, tag=80, gc=False):
-    """Stands for a heartbeat of each quiescent leader on the sender. Since cluster version 22."""
+    """Stands for a heartbeat of each quiescent leader on the sender."""
 
     incarnation: Natural
     sent_us: int
@@ -158,9 +158,6 @@ class NodeSupport:
     """The support that one process gives to the leaders on other nodes, and gets from their followers."""
 
     def __init__(self, incarnation: int = 0, node_of: Callable[[ReplicaId], NodeId] = NodeId) -> None:
-        self.is_enabled = False
-        """Whether all nodes understand node heartbeats. Until then, quiescences have no number and cover no follower.
-        """
         self.supports: defaultdict[NodeId, Support] = defaultdict(Support)
         self._incarnation = incarnation
         self._node_of = node_of
@@ -174,8 +171,8 @@ class NodeSupport:
     # -- for leaders -----------------------------------------------------------------------------------------
 
     def number_quiescence(self) -> int:
-        """Return the number of a new quiescence, or 0."""
-        return self._next_number() if self.is_enabled else 0
+        """Return the number of a new quiescence."""
+        return self._next_number()
 
     def support_of(self, follower: ReplicaId) -> Support:
         return self.supports[self._node_of(follower)]

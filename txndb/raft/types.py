@@ -79,7 +79,7 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
 
     voters: tuple[ReplicaId, ...] = ()
     outgoing: tuple[ReplicaId, ...] = ()
-    """The previous voters, in a joint configuration. Like learners, these exist since cluster version 3."""
+    """The previous voters, in a joint configuration."""
     learners: tuple[ReplicaId, ...] = ()
 
     @property
@@ -179,8 +179,7 @@ class Heartbeat(Message, frozen=True, tag=7, gc=False):
     commit: Natural
     sent_us: int
     quiescence: Natural
-    """The number of the quiescence that it begins, if node heartbeats shall cover it (Z2). It is 0 before version 22.
-    """
+    """The number of the quiescence that it begins, if node heartbeats shall cover it (Z2)."""
     quiesce: bool = False
     """Whether the group quiesces. A receiver that holds and has committed every entry stops its election timer."""
 
@@ -192,9 +191,9 @@ class HeartbeatResponse(Message, frozen=True, tag=8, gc=False):
     quiescence: Natural
     """The heartbeat's number if the sender is now covered, and otherwise 0."""
     uninitialized: bool = False
-    """Whether the sender has no state and needs a snapshot, whatever its log holds. Since cluster version 3."""
+    """Whether the sender has no state and needs a snapshot, whatever its log holds."""
     epoch: Natural = 0
-    """The support epoch in which the sender is covered. Since cluster version 22."""
+    """The support epoch in which the sender is covered."""
 
 
 class SnapshotMessage(Message, frozen=True, tag=9, gc=False):

@@ -51,7 +51,7 @@ class OutcomeStatus(IntEnum):
 
 
 class WaitPolicy(IntEnum):
-    """The behavior of a request whose locks conflict with a running transaction. Since cluster version 4."""
+    """The behavior of a request whose locks conflict with a running transaction."""
 
     BLOCK = 0
     """Wait for the transaction, or wound it."""
@@ -62,7 +62,7 @@ class WaitPolicy(IntEnum):
 
 
 class YieldPolicy(IntEnum):
-    """When a transaction releases its locks and continues as a snapshot (rule K10). Since cluster version 13."""
+    """When a transaction releases its locks and continues as a snapshot (rule K10)."""
 
     NEVER = 0
     INSTEAD_OF_WOUND = 1
@@ -88,7 +88,7 @@ class Probe(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A message that follows lock waits from range to range to find a deadlock (rule K9).
 
     Transaction `origin` waits for the younger `holder`, which in turn waits, directly or indirectly, for `target`.
-    `seen` lists the attempts that have already received the probe. A probe has no response. Since cluster version 7.
+    `seen` lists the attempts that have already received the probe. A probe has no response.
     """
 
     origin: TxnMeta
@@ -101,10 +101,7 @@ class Probe(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Get(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Lock `keys` in `mode` (1 shared, 2 exclusive) and read their newest values.
-
-    Gateways of cluster version 3 send mode 3 to ask for exclusive locks with SKIP_LOCKED.
-    """
+    """Lock `keys` in `mode` (1 shared, 2 exclusive) and read their newest values."""
 
     txn: TxnMeta
     token: bytes
@@ -115,25 +112,23 @@ class Get(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """The longest wait for the locks, or 0 for no limit."""
     no_wound: bool = False
     """Set under READ COMMITTED. The request waits for lock holders that also set this flag, even younger ones, instead
-    of wounding (aborting) them. Since cluster version 3.
+    of wounding (aborting) them.
     """
     wait_policy: int = WaitPolicy.BLOCK
     grace_us: int = 0
     """How long the request waits for younger holders before it wounds them, unless there is a deadlock (rule K9).
-    Since cluster version 7.
     """
     escalate: bool = False
-    """Asks for one span lock from the lowest to the highest key, if that span is free (rule W2). Since cluster version
-    12.
+    """Asks for one span lock from the lowest to the highest key, if that span is free (rule W2).
     """
     yield_policy: int = YieldPolicy.NEVER
     at: Timestamp = Timestamp(0)
     """If this is set, the keys are locked only if the first has a value at this snapshot that passes `program`.
-    Otherwise the answer is that of a `SnapshotGet`, without a token. Since cluster version 13.
+    Otherwise the answer is that of a `SnapshotGet`, without a token.
     """
     program: bytes = b""
     statement_id: int = 0
-    """Identifies the statement in reports of lock waits (`txndb.ranges.contention`). Older nodes ignore it."""
+    """Identifies the statement in reports of lock waits (`txndb.ranges.contention`)."""
 
 
 class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -152,21 +147,20 @@ class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
     allow_optimistic: bool = False
     """Lets the scan avoid waiting for an older transaction that writes in the scanned span, by locking only the
     matching rows and not the whole span. The gateway must then check the result by scanning again at the commit
-    timestamp. Since cluster version 3.
+    timestamp.
     """
     wait_policy: int = WaitPolicy.BLOCK
     more: tuple[tuple[bytes, bytes], ...] = ()
-    """Further spans, which are scanned in the same way while the response has room. Since cluster version 6."""
+    """Further spans, which are scanned in the same way while the response has room."""
     grace_us: int = 0
     escalate: bool = False
     """Asks for an exclusive lock on the span of a page with many rows, instead of on each row, if that span is free
-    (rule W2). Since cluster version 12.
+    (rule W2).
     """
     yield_policy: int = YieldPolicy.NEVER
     statement_id: int = 0
     keeps_place: bool = False
-    """Whether younger no-wound requests queue behind this one, so that a migration does not starve (rule Y6). Older
-    nodes ignore it.
+    """Whether younger no-wound requests queue behind this one, so that a migration does not starve (rule Y6).
     """
 
 
@@ -188,12 +182,12 @@ class SnapshotScan(msgspec.Struct, frozen=True, array_like=True, tag=4):
     program: bytes
     committing_attempt: bytes = b""
     """Set if a committing transaction repeats a scan to validate it: the id of its attempt, so that the scan does not
-    wait for that transaction's own writes. Since cluster version 3.
+    wait for that transaction's own writes.
     """
     period: Period | None = None
-    """If set, the scan returns the versions in this period instead of rows. Since cluster version 3."""
+    """If set, the scan returns the versions in this period instead of rows."""
     more: tuple[tuple[bytes, bytes], ...] = ()
-    """Further spans, which are scanned in the same way while the response has room. Since cluster version 6."""
+    """Further spans, which are scanned in the same way while the response has room."""
 
 
 def bounding_span(request: Scan | SnapshotScan) -> tuple[bytes, bytes]:
@@ -216,14 +210,12 @@ class OnePhase(msgspec.Struct, frozen=True, array_like=True, tag=5):
     not_before: Timestamp
     not_after: Timestamp
     unlocked: list[bytes] = []
-    """The written keys that are not locked yet. Unless they can be locked at once, the answer is `Declined`. This field
-    and `absent` need cluster version 7.
-    """
+    """The written keys that are not locked yet. Unless they can be locked at once, the answer is `Declined`."""
     absent: list[bytes] = []
     """The written keys that must have no stored value. Otherwise the answer is `Declined`."""
     is_batch: bool = False
     """Whether the transaction is a batch of independent autocommit statements, which the gateway would regroup by range
-    after a split. Since cluster version 7.
+    after a split.
     """
 
 
@@ -237,7 +229,7 @@ class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=6):
     token: bytes
     locks: list[Span]
     """Further locks that the attempt must hold. A parallel commit lists those on the existence keys of its writes,
-    which its prepare record then carries (rule M8). That needs cluster version 22.
+    which its prepare record then carries (rule M8).
     """
     writes: list[Write]
     anchor: bytes
@@ -246,10 +238,10 @@ class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=6):
     """Whether this is one of several prepares into which a large transaction's writes are divided.
 
     Such a prepare chooses no lower bound for the commit timestamp. `FixBound` does so after the last one, so that
-    readers need not wait until then. Since cluster version 2.
+    readers need not wait until then.
     """
     unlocked: list[bytes] = []
-    """The written keys that are not locked yet, as in `OnePhase`. This and all later fields need cluster version 7."""
+    """The written keys that are not locked yet, as in `OnePhase`."""
     absent: list[bytes] = []
     parallel: bool = False
     """Whether this is a parallel commit, which counts as committed once all its prepares are applied (rule M8)."""
@@ -309,7 +301,7 @@ class Recover(msgspec.Struct, frozen=True, array_like=True, tag=10):
     """Abort even a parallel commit, instead of answering `Undecided` (rule M8).
 
     This is safe after a `Fence` has shown that one of its prepares can never succeed, or if the transaction's own
-    gateway asks before it has answered its client. Since cluster version 7.
+    gateway asks before it has answered its client.
     """
     is_from_gateway: bool = False
 
@@ -337,7 +329,7 @@ class SplitAt(msgspec.Struct, frozen=True, array_like=True, tag=13):
     key: bytes
     right_id: Annotated[RangeId, msgspec.Meta(gt=0)]
     mergeable: bool = False
-    """The halves may be merged again. Since cluster version 3."""
+    """The halves may be merged again."""
 
 
 class Describe(msgspec.Struct, frozen=True, array_like=True, tag=14):
@@ -347,9 +339,9 @@ class Describe(msgspec.Struct, frozen=True, array_like=True, tag=14):
     measure: bool = True
     """Whether to measure the size from the stored data, which takes milliseconds. If not, the size may be too low."""
     count_until: bytes = b""
-    """If set, the answer counts the rows from `key` to below this key. Since cluster version 22."""
+    """If set, the answer counts the rows from `key` to below this key."""
     divides: bool = False
-    """Whether the answer divides a large range into pieces. Older releases ignore this."""
+    """Whether the answer divides a large range into pieces."""
 
 
 class TransferLease(msgspec.Struct, frozen=True, array_like=True, tag=15):
@@ -359,15 +351,8 @@ class TransferLease(msgspec.Struct, frozen=True, array_like=True, tag=15):
     target: NodeId
 
 
-class AddReplica(msgspec.Struct, frozen=True, array_like=True, tag=16):
-    """Add a voter on `node` without making it a learner first. Only clusters before version 3 send this."""
-
-    key: bytes
-    node: NodeId
-
-
 class LockSpan(msgspec.Struct, frozen=True, array_like=True, tag=17):
-    """Lock all of [start, end) exclusively. Answered by an empty `Values`. Since cluster version 2."""
+    """Lock all of [start, end) exclusively. Answered by an empty `Values`."""
 
     txn: TxnMeta
     token: bytes
@@ -378,27 +363,13 @@ class LockSpan(msgspec.Struct, frozen=True, array_like=True, tag=17):
     grace_us: int = 0
     statement_id: int = 0
     no_wound: bool = False
-    """As in `Get`, but the request always keeps its place (see `Scan`). Since cluster version 18."""
-
-
-class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=18):
-    """Bulk-write keys that no reader can see yet, such as those of an index being built, without a commit protocol.
-
-    The writes take effect immediately and permanently. The answer is `Prepared`. Cluster versions 2 to 21 use it. In
-    version 2, the keys must be locked exclusively.
-    """
-
-    txn: TxnMeta
-    token: bytes
-    writes: list[Write]
-    at: Timestamp = Timestamp(0)
-    """If set, the timestamp of the versions, and no lock is needed. Since cluster version 3."""
+    """As in `Get`, but the request always keeps its place (see `Scan`)."""
 
 
 class FixBound(msgspec.Struct, frozen=True, array_like=True, tag=19):
     """Choose the lowest possible commit timestamp for a large transaction, after its last staged `Prepare` (rule M3).
 
-    It applies to all writes that the transaction has prepared in the range of `key`. Since cluster version 2.
+    It applies to all writes that the transaction has prepared in the range of `key`.
     """
 
     txn: TxnMeta
@@ -410,8 +381,7 @@ class FixBound(msgspec.Struct, frozen=True, array_like=True, tag=19):
 class DowngradeLocks(msgspec.Struct, frozen=True, array_like=True, tag=20):
     """Make the exclusive locks on the keys `shared` shared, and release the locks on the keys `freed`.
 
-    `number` increases with each such request of a transaction attempt, so that a delayed duplicate is ignored. Since
-    cluster version 3.
+    `number` increases with each such request of a transaction attempt, so that a delayed duplicate is ignored.
     """
 
     txn: TxnMeta
@@ -420,18 +390,15 @@ class DowngradeLocks(msgspec.Struct, frozen=True, array_like=True, tag=20):
     shared: list[bytes]
     freed: list[bytes]
     spans: list[tuple[bytes, bytes, int]] = []
-    """The span locks to release, as (start, end, mode). Since cluster version 4."""
+    """The span locks to release, as (start, end, mode)."""
     sweeps: bool = False
     """Whether `spans` applies to every lock within them, whatever request took it: an exclusive span makes them shared,
-    and a shared span releases the shared ones (rule K14). Since cluster version 22.
+    and a shared span releases the shared ones (rule K14).
     """
 
 
 class SetMergeable(msgspec.Struct, frozen=True, array_like=True, tag=21):
-    """Set whether the range that begins at `key` may be merged into its left neighbor.
-
-    This and all later requests need cluster version 3.
-    """
+    """Set whether the range that begins at `key` may be merged into its left neighbor."""
 
     key: bytes
     mergeable: bool
@@ -465,7 +432,7 @@ class Close(msgspec.Struct, frozen=True, array_like=True, tag=24):
 class TransferLocks(msgspec.Struct, frozen=True, array_like=True, tag=25):
     """When `attempt` ends, pass its locks and its lock-table token to `successor`, the transaction's next attempt.
 
-    The locks lie in [start, end), which the range must contain. This and all later requests need cluster version 7.
+    The locks lie in [start, end), which the range must contain.
     """
 
     attempt: AttemptId
@@ -514,7 +481,7 @@ class Settle(msgspec.Struct, frozen=True, array_like=True, tag=28):
 class ReadIndex(msgspec.Struct, frozen=True, array_like=True, tag=29):
     """Ask which log index a replica must have applied to read [start, end) at `at` from its own data (rule V3).
 
-    The leaseholder first waits for committing writers, as it would for a snapshot read. Since cluster version 9.
+    The leaseholder first waits for committing writers, as it would for a snapshot read.
     """
 
     at: Timestamp
@@ -526,7 +493,7 @@ class ReadChanges(msgspec.Struct, frozen=True, array_like=True, tag=41):
     """Read one page of the row changes above `since` and up to `at`, in sorted spans that each lie in one index.
 
     This is a snapshot read at `at`, so no further change can appear at or below it (rule X2). Versions of the first key
-    above `first_at` are skipped. Since cluster version 13.
+    above `first_at` are skipped.
     """
 
     at: Timestamp
@@ -536,10 +503,7 @@ class ReadChanges(msgspec.Struct, frozen=True, array_like=True, tag=41):
 
 
 class FindInDoubt(msgspec.Struct, frozen=True, array_like=True, tag=30):
-    """Ask the range of `key` for the prepared attempts whose outcome depends on the keys of a lost range (rule G13).
-
-    Since cluster version 11.
-    """
+    """Ask the range of `key` for the prepared attempts whose outcome depends on the keys of a lost range (rule G13)."""
 
     key: bytes
     lost_start: bytes
@@ -547,10 +511,7 @@ class FindInDoubt(msgspec.Struct, frozen=True, array_like=True, tag=30):
 
 
 class Escalate(msgspec.Struct, frozen=True, array_like=True, tag=31):
-    """Replace the transaction's locks of `mode` in [start, end) by covering spans, without waiting (rule W2).
-
-    Since cluster version 12.
-    """
+    """Replace the transaction's locks of `mode` in [start, end) by covering spans, without waiting (rule W2)."""
 
     txn: TxnMeta
     token: bytes
@@ -562,7 +523,7 @@ class Escalate(msgspec.Struct, frozen=True, array_like=True, tag=31):
 class Prefetch(msgspec.Struct, frozen=True, array_like=True, tag=40):
     """Lock `keys` exclusively and read them, and lock `existence_keys` shared (rule K12).
 
-    If a lock is not free, nothing is locked, and the answer is `Declined`. Since cluster version 13.
+    If a lock is not free, nothing is locked, and the answer is `Declined`.
     """
 
     txn: TxnMeta
@@ -576,7 +537,7 @@ class Prefetch(msgspec.Struct, frozen=True, array_like=True, tag=40):
 class Withdraw(msgspec.Struct, frozen=True, array_like=True, tag=42):
     """End the waits of an attempt's lock requests in the range that contains [start, end) (rule K14).
 
-    The answer is `Values` with the token of the attempt's entry, if it has one. Since cluster version 22.
+    The answer is `Values` with the token of the attempt's entry, if it has one.
     """
 
     attempt: AttemptId
@@ -585,7 +546,7 @@ class Withdraw(msgspec.Struct, frozen=True, array_like=True, tag=42):
 
 
 class PackedIngest(msgspec.Struct, frozen=True, array_like=True, tag=43):
-    """Bulk-write keys of one index that no reader can see yet, without a commit protocol. Since cluster version 22.
+    """Bulk-write keys of one index that no reader can see yet, without a commit protocol.
 
     The answer `Prepared` says that the writes are permanent. Reads may miss them until a `FinishIngest` (rule Z8). The
     answer `Declined` asks the sender to wait a moment.
@@ -599,7 +560,7 @@ class PackedIngest(msgspec.Struct, frozen=True, array_like=True, tag=43):
 
 
 class FinishIngest(msgspec.Struct, frozen=True, array_like=True, tag=44):
-    """Make all earlier ingests in [start, end) readable on every replica. Since cluster version 22.
+    """Make all earlier ingests in [start, end) readable on every replica.
 
     The answer is `Ok`, or `Declined` while the leaseholder is still storing them.
     """
@@ -608,6 +569,7 @@ class FinishIngest(msgspec.Struct, frozen=True, array_like=True, tag=44):
     end: bytes
 
 
+# Earlier releases used the tags 16 and 18.
 Request = (
     Get
     | Scan
@@ -624,9 +586,7 @@ Request = (
     | SplitAt
     | Describe
     | TransferLease
-    | AddReplica
     | LockSpan
-    | Ingest
     | FixBound
     | DowngradeLocks
     | SetMergeable
@@ -660,7 +620,7 @@ class Values(msgspec.Struct, frozen=True, array_like=True, tag=1):
     token: bytes
     values: list[bytes | None]
     newest: Timestamp
-    """If the request only locks, this is the range's highest timestamp (rule K13), or 0 before cluster version 18."""
+    """If the request only locks, this is the range's highest timestamp (rule K13)."""
     skipped: tuple[bytes, ...] = ()
     """The keys that SKIP_LOCKED left out. Their values are None."""
     waited: bool = False

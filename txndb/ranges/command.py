@@ -36,12 +36,12 @@ class PrepareCommand(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=Fal
     writes: list[Write]
     parallel: bool = False
     """Whether this is a parallel commit, which is rejected if recovery has blocked any of its keys with a
-    `FenceCommand` (rule M8). This and `listed_keys` need cluster version 7.
+    `FenceCommand` (rule M8).
     """
     listed_keys: list[bytes] = []
     """Every key that a parallel commit writes, in any range. Set only in the range that records its outcome."""
     carried_locks: list[tuple[bytes, int]] = []
-    """The locks of a parallel commit on the existence keys of `writes`, with their modes. Since cluster version 22."""
+    """The locks of a parallel commit on the existence keys of `writes`, with their modes."""
 
 
 class DecideCommand(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
@@ -67,7 +67,7 @@ class AbortCommand(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False
     anchor: bytes
     force: bool = False
     """Abort even a parallel commit that is prepared in this range. Otherwise it is left alone, because it may already
-    count as committed (rule M8). Since cluster version 7.
+    count as committed (rule M8).
     """
 
 
@@ -83,7 +83,7 @@ class ResolveCommand(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=Fal
     at: Timestamp
     key: bytes = b""
     """A key that a reader is waiting for, so that the part of the writes that contains it is resolved first. By
-    default, the lowest part is resolved. Since cluster version 2.
+    default, the lowest part is resolved.
     """
 
 
@@ -122,7 +122,7 @@ class GcCommand(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
     rows_max: int
     examined_max: int = 65_536
     bytes_max: int = 0
-    """If set, it also stops soon after reading this many bytes of values. Since cluster version 12."""
+    """If set, it also stops soon after reading this many bytes of values."""
     due_ts: int = 0
     """A hint of releases 0.12 to 0.21 about when to scan the range again."""
 
@@ -147,7 +147,7 @@ class OutcomeGcCommand(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=F
 class ClearCommand(msgspec.Struct, frozen=True, array_like=True, tag=20, gc=False):
     """Raise the GC threshold and remove all versions in [start, end), the span of a dropped table or index.
 
-    The drop must precede the threshold, so that no valid read can need the data. Since cluster version 7.
+    The drop must precede the threshold, so that no valid read can need the data.
     """
 
     term: int
@@ -158,24 +158,21 @@ class ClearCommand(msgspec.Struct, frozen=True, array_like=True, tag=20, gc=Fals
 
 
 class IngestCommand(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False):
-    """Write versions of keys that no reader can see yet. Cluster versions 2 to 21 use it."""
+    """Write versions of keys that no reader can see yet. Only logs written below cluster version 22 hold it."""
 
     term: int
     generation: int
     at: Timestamp
     writes: list[Write]
     versions: list[Op] = []
-    """More versions, already encoded as engine operations for all replicas. Since cluster version 3."""
+    """More versions, already encoded as engine operations for all replicas."""
     lowest: bytes = b""
     highest: bytes = b""
     """`lowest` and `highest` are the first and the last key in `versions`."""
 
 
 class FixBoundCommand(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False):
-    """Set the lowest commit timestamp for writes that were prepared in several parts without one (rule M3).
-
-    Since cluster version 2.
-    """
+    """Set the lowest commit timestamp for writes that were prepared in several parts without one (rule M3)."""
 
     term: int
     generation: int
@@ -187,7 +184,6 @@ class FreezeCommand(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=Fal
     """Freeze the range for a merge into its neighbor `left`, so that it serves and applies nothing (G14).
 
     The freeze lasts until `left` has merged the range, or has moved to a later descriptor generation without doing so.
-    This and all later commands need cluster version 3.
     """
 
     term: int
@@ -235,7 +231,7 @@ class ChecksumCommand(msgspec.Struct, frozen=True, array_like=True, tag=17, gc=F
 
 
 class FenceCommand(msgspec.Struct, frozen=True, array_like=True, tag=30, gc=False):
-    """Unless the attempt has prepared `key`, make every later prepare of it fail (rule M8). Since cluster version 7."""
+    """Unless the attempt has prepared `key`, make every later prepare of it fail (rule M8)."""
 
     term: int
     generation: int
@@ -244,7 +240,7 @@ class FenceCommand(msgspec.Struct, frozen=True, array_like=True, tag=30, gc=Fals
 
 
 class ForgetManyCommand(msgspec.Struct, frozen=True, array_like=True, tag=31, gc=False):
-    """A `ForgetCommand` for each of the attempts. Since cluster version 7."""
+    """A `ForgetCommand` for each of the attempts."""
 
     term: int
     generation: int
@@ -252,7 +248,7 @@ class ForgetManyCommand(msgspec.Struct, frozen=True, array_like=True, tag=31, gc
 
 
 class SettleCommand(msgspec.Struct, frozen=True, array_like=True, tag=32, gc=False):
-    """A `DecideCommand` or a `ResolveCommand` for each of several attempts. Since cluster version 7."""
+    """A `DecideCommand` or a `ResolveCommand` for each of several attempts."""
 
     term: int
     generation: int
@@ -260,7 +256,7 @@ class SettleCommand(msgspec.Struct, frozen=True, array_like=True, tag=32, gc=Fal
 
 
 class RevokeLocksCommand(msgspec.Struct, frozen=True, array_like=True, tag=33, gc=False):
-    """Raise the lock epoch, so that some nodes cannot reclaim their locks (rule Y2). Since cluster version 18."""
+    """Raise the lock epoch, so that some nodes cannot reclaim their locks (rule Y2)."""
 
     term: int
     generation: int
@@ -270,7 +266,7 @@ class RevokeLocksCommand(msgspec.Struct, frozen=True, array_like=True, tag=33, g
 
 
 class RemoveVersionsCommand(msgspec.Struct, frozen=True, array_like=True, tag=34, gc=False):
-    """Delete versions that no read at or above the GC threshold can see. Since cluster version 22.
+    """Delete versions that no read at or above the GC threshold can see.
 
     The leader has found them after the threshold was raised, so applying the command reads nothing (rule Z4).
     """
@@ -283,7 +279,7 @@ class RemoveVersionsCommand(msgspec.Struct, frozen=True, array_like=True, tag=34
 
 
 class PackedIngestCommand(msgspec.Struct, frozen=True, array_like=True, tag=35, gc=False):
-    """Carries an `api.PackedIngest`. Replicas store its versions later (rule Z8). Since cluster version 22."""
+    """Carries an `api.PackedIngest`. Replicas store its versions later (rule Z8)."""
 
     term: int
     generation: int
@@ -294,7 +290,7 @@ class PackedIngestCommand(msgspec.Struct, frozen=True, array_like=True, tag=35, 
 
 
 class FinishIngestCommand(msgspec.Struct, frozen=True, array_like=True, tag=36, gc=False):
-    """Store the pending ingests in [start, end) now. Since cluster version 22."""
+    """Store the pending ingests in [start, end) now."""
 
     term: int
     generation: int

@@ -10,22 +10,15 @@ import msgspec
 
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.raft.types import Config
-from txndb.releases.versions import Since
 
 SEQUENCE_BITS = 20
-SEQUENCE_MAX = (1 << 32 - SEQUENCE_BITS) - 1
-LONG_SEQUENCE_MAX = (1 << 56 - SEQUENCE_BITS) - 1
-"""The Raft log keeps a replica's id in 56 bits, and before cluster version 19 in 32."""
+SEQUENCE_MAX = (1 << 56 - SEQUENCE_BITS) - 1
+"""How many replicas a range can have in its life. The Raft log keeps a replica's id in 56 bits."""
 NODE_ID_MAX = (1 << SEQUENCE_BITS) - 1
 FIRST_NEIGHBOUR = RangeId(-1)
 """The value of `RangeDescriptor.neighbour` that stands for the original right neighbor: the range that has started at
 this boundary ever since the boundary was first created.
 """
-
-
-def sequence_max(cluster_version: int) -> int:
-    """Return how many replicas a range can have in its life."""
-    return LONG_SEQUENCE_MAX if cluster_version >= Since.LONG_REPLICA_IDS else SEQUENCE_MAX
 
 
 def make_replica_id(node: NodeId, sequence: int) -> ReplicaId:
@@ -49,7 +42,7 @@ class RangeDescriptor(msgspec.Struct, frozen=True, array_like=True):
     generation: int
     next_sequence: int
     outgoing: tuple[ReplicaId, ...] = ()
-    """The outgoing voters of a joint configuration. This and all later fields exist since cluster version 3."""
+    """The outgoing voters of a joint configuration."""
     learners: tuple[ReplicaId, ...] = ()
     mergeable: bool = False
     """Whether the range may be merged into its left neighbour, because no user asked for a split at its start."""

@@ -49,7 +49,7 @@ class HandedEntry(msgspec.Struct, frozen=True, array_like=True):
     writes: list[bytes]
     no_wound: bool = False
     successor: TxnMeta | None = None
-    """The attempt that inherits these locks (`api.TransferLocks`). Since cluster version 7."""
+    """The attempt that inherits these locks (`api.TransferLocks`)."""
     yield_policy: int = YieldPolicy.NEVER
     downgrade_number: int | None = None
 
@@ -60,7 +60,7 @@ class HandedTable(msgspec.Struct, frozen=True, array_like=True):
     generation: int
     read_ts: Timestamp
     entries: list[HandedEntry] | None
-    """None if they travel in pieces. A release before cluster version 15 cannot decode that, and ignores it."""
+    """None if they travel in pieces."""
     end: bytes = b""
 
 

@@ -34,7 +34,7 @@ def is_issued_by(token: bytes, range_id: RangeId, term: int) -> bool:
 
 
 class LockEpochs(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A range's lock epoch and minimums. In epoch 0, which lasts until cluster version 18, nothing is reclaimed."""
+    """A range's lock epoch and minimums. Nothing is reclaimed in epoch 0, where ranges of old stores begin."""
 
     current: int = 0
     minimums: tuple[tuple[NodeId, int], ...] = ()

@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from txndb.ranges import api
-from txndb.ranges.compat import FREE_ONLY
 from txndb.ranges.demand import Demand
 
 SAMPLES_MAX: Final = 2048
@@ -157,7 +156,7 @@ def _is_batch(request: api.Request) -> bool:
     not marked as a batch, so it still counts against a split between its keys.
     """
     if isinstance(request, api.Get):
-        return request.wait_policy == api.WaitPolicy.SKIP_LOCKED or request.mode == FREE_ONLY
+        return request.wait_policy == api.WaitPolicy.SKIP_LOCKED
     return request.is_batch if isinstance(request, api.OnePhase) else isinstance(request, api.SnapshotGet)
 
 

@@ -25,7 +25,7 @@ from txndb.raft import quorum
 from txndb.raft.core import Raft
 from txndb.raft.support import NodeSupport
 from txndb.raft.types import NEVER_US, AnyMessage, Config, Entry, PreVote, Role, SoftState, TimeoutNow
-from txndb.ranges import api, compat, keys
+from txndb.ranges import api, keys
 from txndb.ranges.command import (
     Command,
     MergeCommand,
@@ -80,7 +80,7 @@ MISDIRECTED_US_MIN = 100_000
 MISDIRECTED_US_MAX = 2_000_000
 """A quiescent follower doubts its leader if it gets a request again within these times after it has named that leader.
 """
-_NOT_OF_CLIENTS = frozenset((api.TransferLease, api.AddReplica, api.ReadChanges))
+_NOT_OF_CLIENTS = frozenset((api.TransferLease, api.ReadChanges))
 _SERVED_WHILE_WITHHELD = (api.Describe, api.FindInDoubt, api.Resolve, api.Forget, api.ForgetMany)
 RAFT_READY = RaftReady()
 ENGINE_COPIES = 2
@@ -138,7 +138,6 @@ class NodeResources:
         "awaits_disk_check",
         "charge_disk",
         "contention",
-        "for_catalog",
         "for_entries",
         "for_proposals",
         "full_peers",
@@ -159,8 +158,6 @@ class NodeResources:
         self.peers = PeerEvents()
         self.for_proposals = True
         """Whether the disk has room for proposals."""
-        self.for_catalog = False
-        """Whether all replicas accept changes of the catalog even if their disks are full."""
         self.for_entries = True
         """Whether the disk has room for data from other leaders. If not, their messages are dropped as if lost, because
         a node that filled its last byte could not restart."""
@@ -225,8 +222,6 @@ class Replica:
         self.handover: Handover | None = None
         self.former_leader = NodeId(0)
         """The last other node that was known to lead the range."""
-        self._was_asked = False
-        """Whether a request has arrived since the last tick."""
         self._seen_index = 0
         self._idle_since_us = 0
         """The leader's last index at the last tick, and since when the range has been idle."""
@@ -314,7 +309,7 @@ class Replica:
         `DiskFullError`."""
         room = self._room
         is_full = not room.for_proposals or (room.full_peers and self._peers_are_full())
-        if is_full and brings_data(command) and not (room.for_catalog and changes_catalog(command)):
+        if is_full and brings_data(command) and not changes_catalog(command):
             # Commands that end a running transaction must still get through.
             whose = "the disks of most replicas are" if self._room.for_proposals else "the node's disk is"
             raise DiskFullError(f"{whose} full: writes are refused until space is freed")
@@ -403,7 +398,6 @@ class Replica:
 
     def handle(self, request: api.Request, handle: Handle) -> api.Response | None:
         """Return the response to a request, or None if a `SendResponse` output will carry it later."""
-        self._was_asked = True
         if self.is_withheld and not self._serves_while_withheld(request):
             return api.NotLeaseholder(self.range_id, ReplicaId(0))
         leaseholder = self.leaseholder
@@ -416,8 +410,6 @@ class Replica:
             return api.NotLeaseholder(self.range_id, self.leader_hint(), descriptor=descriptor)
         if isinstance(request, api.TransferLease):
             return self._on_transfer(leaseholder, request)
-        if isinstance(request, api.AddReplica):
-            return self._on_add_replica(leaseholder, request)
         if type(request) is api.ReadChanges:  # These requests say nothing about the load or the clients.
             if self._room.may_have_lost_commits:
                 return api.NotLeaseholder(self.range_id, ReplicaId(0))
@@ -441,7 +433,6 @@ class Replica:
             return None
         answer = self.lease_time.measure(serve, parts, keys, *arguments)
         if answer is not None:
-            self._was_asked = True
             meter = leaseholder.meter
             meter.requests += 1
             if gateway is not None:
@@ -585,22 +576,13 @@ class Replica:
         away = room.absent | room.hanging | room.peers.disconnected
         return [member for member in self.raft.config.members if node_of(member) in away]
 
-    def _keeps_lease_asleep(self) -> bool:
-        return self._room.support.is_enabled or len(self.raft.config.voters) == 1
-
     def _maybe_quiesce(self, now_us: int) -> None:
         """Quiesce a range that needs no heartbeats. One without a lease stays awake, to regain it or to step down."""
         leaseholder = self.leaseholder
         if leaseholder is None:
             return
-        if self._keeps_lease_asleep():
-            has_lease = self.raft.lease_until_us > now_us or len(self.raft.config.voters) == 1
-            may_quiesce = has_lease and leaseholder.needs_no_heartbeats()
-        else:
-            may_quiesce = leaseholder.is_at_rest() and compat.may_quiesce_without_lease(
-                self.raft, leaseholder.state.max_applied_ts, self._clock.earliest()
-            )
-        if may_quiesce:
+        has_lease = self.raft.lease_until_us > now_us or len(self.raft.config.voters) == 1
+        if has_lease and leaseholder.needs_no_heartbeats():
             self._quiesce()
 
     def _quiesce(self) -> None:
@@ -609,13 +591,11 @@ class Replica:
             self.out.append(RAFT_READY)
 
     def _quiesce_if_idle(self, now_us: int) -> None:
-        keeps_lease = self._keeps_lease_asleep()
-        if self._seen_index != self.raft.last_index or (self._was_asked and not keeps_lease):
+        if self._seen_index != self.raft.last_index:
             self._seen_index = self.raft.last_index
             self._idle_since_us = now_us
-        elif now_us - self._idle_since_us >= (QUIESCE_US if keeps_lease else compat.QUIESCE_US):
+        elif now_us - self._idle_since_us >= QUIESCE_US:
             self._maybe_quiesce(now_us)
-        self._was_asked = False
 
     # -- time ----------------------------------------------------------------------------------------------
 
@@ -785,17 +765,6 @@ class Replica:
         self.raft.transfer(target, self._clock.source.monotonic_us(), self._handover_payload)
         self.out.append(RAFT_READY)
         return api.Ok()
-
-    def _on_add_replica(self, leaseholder: Leaseholder, request: api.AddReplica) -> api.Response:
-        if not leaseholder.serving:
-            return api.NotLeaseholder(self.range_id, self.leader)
-        return compat.add_voter(
-            request,
-            leaseholder.state.descriptor,
-            self.raft.config,
-            self.reconfigure,
-            may_change=leaseholder.may_change(),
-        )
 
     def validate(self) -> None:
         """Raise `InternalError` if an invariant of the module docstring does not hold."""

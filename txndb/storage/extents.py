@@ -8,8 +8,8 @@ Invariants, of which the first two also hold for the stored records after a cras
 2. No GC threshold below an extent's `due_ts` makes any version that has been written to it removable.
 3. Sizes and numbers of rows are estimates. No result depends on them.
 
-Older releases would write without updating the records, so the map is stored only after `begin_storing`. Until then,
-each start begins with one extent, about which nothing is known.
+A new store has no map yet, and neither has one that was written below cluster version 22. Until `begin_storing`, each
+start begins with one extent, about which nothing is known.
 """
 
 from __future__ import annotations
@@ -347,7 +347,7 @@ class ExtentMap:
             extent.summary.due_ts = extent.due_since_walk_ts = TIMESTAMP_MAX
 
     def begin_storing(self) -> None:
-        """Store the map from the next batch on. No release before `Since.EXTENTS` may open the store afterwards."""
+        """Store the map from the next batch on."""
         self.is_stored = True
         self.unsaved = {extent.start: extent for extent in self._extents}
 

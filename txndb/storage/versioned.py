@@ -10,8 +10,8 @@ Raft snapshots, checksums, backups and columnar copies all use that form. The en
 A write moves the version that it supersedes to the history. To limit the cost of that, a value of more than
 `LIVE_VALUE_BYTES_MAX` is stored in the history from the start, and its entry is `IN_HISTORY`.
 
-Before cluster version 12, all versions are in the history. `migrate` then moves the live rows in key order, while the
-node serves. The layout is local to a store, so the replicas of a range need not agree on it.
+A store that was written below cluster version 12 has all versions in the history. `migrate` moves the live rows in key
+order, while the node serves. The layout is local to a store, so the replicas of a range need not agree on it.
 
 Invariants:
 1. Each version is stored exactly once.
@@ -86,7 +86,7 @@ class VersionedEngine:
         """The engine below, in which the live rows and the history are apart."""
         self.dispatcher = WriteDispatcher()
         self.migrated_end = physical.get(_MIGRATED_END_KEY) or b""
-        """The data key up to which the live rows are complete, or b"" while older releases can read the store."""
+        """The data key up to which the live rows are complete, or b"" before the first step of `migrate`."""
         self.is_migrated = self.migrated_end == DATA_END
         """Whether all live rows are stored apart from the history."""
         self.moved_bytes = 0
@@ -295,10 +295,7 @@ class VersionedEngine:
     # ---- migrating
 
     def migrate(self, keys_max: int) -> None:
-        """Move the live rows among the next `keys_max` keys out of the history.
-
-        After the first call, releases before `Since.LIVE_ROWS` would misread the store.
-        """
+        """Move the live rows among the next `keys_max` keys out of the history."""
         history = self.physical.cursor(DATA_END)
         batch = WriteBatch()
         deleted_keys: list[bytes] = []

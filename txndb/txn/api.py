@@ -21,7 +21,6 @@ from txndb.primitives.ids import Timestamp
 from txndb.ranges.api import Values, WaitPolicy, YieldPolicy
 from txndb.ranges.leaseholder.at_once import RowTest
 from txndb.ranges.lockitems import existence_key_of as existence_key_of
-from txndb.releases.versions import Since
 from txndb.resources.limits import DEADLOCK_TIMEOUT_US, NodeLimits
 from txndb.storage.history import HistoryPage, Period, Version
 from txndb.storage.mvcc import ScanReducer
@@ -156,11 +155,10 @@ class ReadView(Protocol):
         """Like a `scan` of each span in turn, with few requests. The limit applies to each span. A transaction may lock
         spans before their pairs are consumed."""
 
-    def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
+    def can_push_down(self, start: bytes, end: bytes) -> bool:
         """Whether leaseholders may evaluate a reducing program, such as an aggregate, over [start, end).
 
-        The cluster version must be at least `since`. The transaction must also have no buffered writes in the span,
-        because leaseholders cannot see them.
+        The transaction must have no buffered writes in the span, because leaseholders cannot see them.
         """
 
     def snapshot_of(self, start: bytes, end: bytes) -> Timestamp | None:
@@ -184,7 +182,7 @@ class Snapshot(ReadView, Protocol):
     def history(self, start: bytes, end: bytes, period: Period) -> AsyncIterator[bytes]:
         """Yield the row versions that were written in [start, end) during `period`, up to the snapshot's timestamp.
 
-        Each page is a msgpack-encoded list of `Version`. Needs cluster version 3.
+        Each page is a msgpack-encoded list of `Version`.
         """
 
     async def history_page(self, start: bytes, end: bytes, period: Period) -> HistoryPage:
@@ -362,10 +360,6 @@ class Txn(ReadView, Protocol):
         """
 
     @property
-    def first_cluster_version(self) -> int:
-        """The cluster version that was in use when the attempt began."""
-
-    @property
     def may_use_guards(self) -> bool:
         """Whether a constraint's check may read without locks, once it has shut out conflicting writers (rule K13)."""
 
@@ -387,7 +381,7 @@ class Txn(ReadView, Protocol):
 
     async def get_free(self, keys: Sequence[bytes], lock: Lock) -> dict[bytes, bytes | None]:
         """Lock those keys on which no running transaction has a conflicting lock, and return their stored values. This
-        ignores the write buffer, and needs cluster version 4."""
+        ignores the write buffer."""
 
     async def prefetch(self, keys: Sequence[bytes], parents: Sequence[bytes] = ()) -> bool:
         """Try to lock `keys` EXCLUSIVE and the existence keys of `parents` SHARED, in one round that never waits.
@@ -424,24 +418,17 @@ class Txn(ReadView, Protocol):
         """Like `lock`, but return False instead of waiting for a running transaction."""
 
     async def lock_span(self, start: bytes, end: bytes) -> None:
-        """Lock [start, end) EXCLUSIVE without reading it; from cluster version 2 on."""
-
-    async def prepare_ingest(self, start: bytes, end: bytes) -> bool:
-        """Prepare to write in [start, end) with `ingest`. Returns False if some members do not support that."""
+        """Lock [start, end) EXCLUSIVE without reading it."""
 
     async def ingest(self, writes: Sequence[tuple[bytes, bytes | None]], at: Timestamp | None = None) -> None:
         """Write immediately and permanently, bypassing the write buffer and the commit.
 
-        The keys must lie in spans that were passed to `prepare_ingest` and that no other transaction reads yet. A
-        rollback leaves the data for garbage collection. The versions get the timestamp `at`, or a new one. Reads may
-        miss them until `finish_ingest`.
+        The keys must lie in spans that no other transaction reads yet. A rollback leaves the data for garbage
+        collection. The versions get the timestamp `at`, or a new one. Reads may miss them until `finish_ingest`.
         """
 
-    async def finish_ingest(self, spans: Iterable[Span], earlier_version: int = 0) -> None:
-        """Make all earlier ingests in these spans readable, also those of other transactions.
-
-        `earlier_version` is the cluster version of another node that has sent some. This node may not know of it yet.
-        """
+    async def finish_ingest(self, spans: Iterable[Span]) -> None:
+        """Make all earlier ingests in these spans readable, also those of other transactions."""
 
     def savepoint(self) -> int:
         """Open a savepoint in the write buffer, which keeps overwritten values until it is released."""

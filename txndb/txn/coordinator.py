@@ -25,8 +25,6 @@ from txndb.errors import LockTimeoutError
 from txndb.primitives.ids import AttemptId, Timestamp, make_timestamp
 from txndb.ranges import api
 from txndb.ranges.leaseholder.at_once import read as read_at_once
-from txndb.releases.versions import Since
-from txndb.txn import compat
 from txndb.txn.api import (
     Claim,
     KeyValue,
@@ -67,7 +65,6 @@ class Transaction:
 
     def __init__(self, gateway: Gateway, age: tuple[Timestamp, bytes] | None) -> None:
         self._gateway = gateway
-        self.first_cluster_version = gateway.version_in_use
         self.start = gateway.clock.now()
         self.start_wall_us = gateway.clock.source.wall_us()
         attempt_id = new_attempt_id(gateway, self.start)
@@ -136,8 +133,8 @@ class Transaction:
     def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
         return self._reader.scan_spans(spans, options)
 
-    def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
-        return self._reader.can_push_down(start, end, since)
+    def can_push_down(self, start: bytes, end: bytes) -> bool:
+        return self._reader.can_push_down(start, end)
 
     def snapshot_of(self, start: bytes, end: bytes) -> Timestamp | None:
         return None
@@ -153,7 +150,7 @@ class Transaction:
 
     @property
     def may_use_guards(self) -> bool:
-        return self.waits.releases_reads and self._gateway.version_in_use >= Since.GUARDS
+        return self.waits.releases_reads
 
     async def guarded_view(self, guard_keys: Sequence[bytes] = ()) -> UnlockedRead:
         await self._locker.lock_keys(guard_keys, Lock.EXCLUSIVE)
@@ -243,8 +240,7 @@ class Transaction:
     # --- yielding
 
     def allow_yield(self, lease: ReaderLease, after_us: int) -> None:
-        if self._gateway.version_in_use >= Since.READERS_YIELD:
-            self.attempt.yielding.allow(lease, after_us)
+        self.attempt.yielding.allow(lease, after_us)
 
     def yield_now(self) -> None:
         yielding.try_yield(self._gateway, self.attempt)
@@ -276,17 +272,11 @@ class Transaction:
     def expect_absent(self, keys: Sequence[bytes]) -> None:
         self.attempt.buffer.expected_absent += keys
 
-    async def prepare_ingest(self, start: bytes, end: bytes) -> bool:
-        if compat.ingest_needs_locks(self._gateway.version_in_use):
-            await self._locker.lock_span(start, end)
-        return self._gateway.version_in_use >= Since.INGEST
-
     async def ingest(self, writes: Sequence[api.Write], at: Timestamp | None = None) -> None:
         await ingest(self._gateway, self.attempt, writes, at)
 
-    async def finish_ingest(self, spans: Iterable[Span], earlier_version: int = 0) -> None:
-        if max(self._gateway.version_in_use, earlier_version) >= Since.PENDING_INGESTS:
-            await finish_ingest(self._gateway, self.attempt, spans)
+    async def finish_ingest(self, spans: Iterable[Span]) -> None:
+        await finish_ingest(self._gateway, self.attempt, spans)
 
     # --- savepoints
 

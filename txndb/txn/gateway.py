@@ -34,10 +34,6 @@ class Gateway(Protocol):
     memory: MemoryBudget
 
     @property
-    def version_in_use(self) -> int:
-        """The cluster version in effect: the newest one whose messages all nodes understand."""
-
-    @property
     def outcome_ttl_us(self) -> int:
         """How long ranges keep the outcome of a transaction (rule M6)."""
 

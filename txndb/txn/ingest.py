@@ -12,9 +12,7 @@ from txndb.encoding.keys import index_span_of
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
-from txndb.releases.versions import Since
 from txndb.resources.limits import ENTRY_WRITES_MAX
-from txndb.txn import compat
 from txndb.txn.api import Span
 from txndb.txn.attempt import Attempt
 from txndb.txn.commit.write_set import split_into_entries
@@ -38,17 +36,12 @@ async def ingest(
     attempt.check_not_wounded()
     must_be_bounded(gateway)
     attempt.footprint.cache.clear()
-    write_ts = at or attempt.bounds.snapshot_ts or compat.ingest_timestamp(gateway)
+    write_ts = at or attempt.bounds.snapshot_ts or gateway.clock.now()
 
     async def send(descriptor: RangeDescriptor, part: Sequence[api.Write]) -> None:
         lowest, _ = part[0]
         highest, _ = part[-1]
-        request: api.Request
-        if gateway.version_in_use >= Since.PENDING_INGESTS and write_ts:
-            request = api.PackedIngest(write_ts, lowest, highest, _pack(part))
-        else:
-            token = compat.ingest_token(attempt.footprint, descriptor, write_ts)
-            request = api.Ingest(attempt.meta, token, list(part), write_ts)
+        request = api.PackedIngest(write_ts, lowest, highest, _pack(part))
         response = await _send_until_accepted(gateway, attempt, lowest, request)
         attempt.bounds.observe(attempt.expect(response, api.Prepared).bound)
 

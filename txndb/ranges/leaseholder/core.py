@@ -225,7 +225,7 @@ class Leaseholder:
             self._locking.wake_waiters_for(RECLAIM)
 
     def start_lock_epochs(self) -> None:
-        """Leave epoch 0, because the cluster version allows it."""
+        """Leave epoch 0, in which releases before cluster version 18 stored their ranges."""
         if self.may_change():
             self._recalls.revoke_all_but(())
 

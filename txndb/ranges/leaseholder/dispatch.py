@@ -70,7 +70,6 @@ HANDLERS: Final[dict[type, Callable[[Parts, Any, Handle], Reply]]] = {
     api.ForgetMany: outcomes.on_forget_many,
     api.Resolve: resolution.on_resolve,
     api.Settle: resolution.on_settle,
-    api.Ingest: ingest.on_ingest,
     api.PackedIngest: ingest.on_packed_ingest,
     api.FinishIngest: ingest.on_finish_ingest,
     api.SplitAt: splits.on_split_at,
@@ -91,7 +90,6 @@ COMPLETIONS: Final[dict[type, Callable[[Parts, Proposal, Effect], None]]] = {
     command.FixBoundCommand: commits.complete_fix_bound,
     command.ResolveCommand: resolution.complete_resolve,
     command.SettleCommand: resolution.complete_settle,
-    command.IngestCommand: ingest.complete,
     command.PackedIngestCommand: ingest.complete,
     command.MergeCommand: merges.complete_merge,
 }

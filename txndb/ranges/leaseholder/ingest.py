@@ -6,15 +6,13 @@ A request carries its own timestamp, so a late duplicate writes the same version
 from __future__ import annotations
 
 from txndb.errors import reasons
-from txndb.primitives.ids import Timestamp
-from txndb.ranges import api, compat
-from txndb.ranges.command import FinishIngestCommand, IngestCommand, PackedIngestCommand
+from txndb.ranges import api
+from txndb.ranges.command import FinishIngestCommand, PackedIngestCommand
 from txndb.ranges.leaseholder.parts import Parts
 from txndb.ranges.leaseholder.proposals import Proposal
 from txndb.ranges.leaseholder.replies import DEFERRED, Reply
 from txndb.ranges.outputs import Handle
 from txndb.ranges.state import Effect, Verdict
-from txndb.storage import mvcc
 
 
 def on_packed_ingest(parts: Parts, request: api.PackedIngest, handle: Handle) -> Reply:
@@ -47,34 +45,8 @@ def on_finish_ingest(parts: Parts, request: api.FinishIngest, handle: Handle) ->
     return DEFERRED
 
 
-def on_ingest(parts: Parts, request: api.Ingest, handle: Handle) -> Reply:
-    """Handle an ingest of a cluster version before 22."""
-    keys = [key for key, _ in request.writes]
-    lowest = min(keys)
-    highest = max(keys)
-    if (moved := parts.boundaries.check_keys([lowest, highest])) is not None:
-        return moved
-    if compat.ingest_lacks_locks(request, parts.locks):
-        return parts.locking.explain_loss(request.txn.attempt, request.token, keys[0])
-    if parts.boundaries.pending_split is not None:
-        return parts.waits.for_descriptor(handle, request)
-    at = request.at or parts.timestamps.choose_bound(Timestamp(0))
-    if parts.timestamps.park_if_future(at, handle, request) or parts.throttle.park_if_paused(handle, request):
-        return DEFERRED
-    term = parts.proposals.term
-    generation = parts.state.descriptor.generation
-    command = compat.unencoded_ingest_command(request, term, generation, at)
-    if command is None:
-        versions = mvcc.versions(request.writes, at)
-        command = IngestCommand(
-            term, generation, at, writes=[], versions=versions, lowest=lowest, highest=highest
-        )
-    parts.proposals.propose(command, handle)
-    return DEFERRED
-
-
 def complete(parts: Parts, proposal: Proposal, effect: Effect) -> None:
-    assert isinstance(proposal.command, IngestCommand | PackedIngestCommand)
+    assert isinstance(proposal.command, PackedIngestCommand)
     if effect.verdict is Verdict.TOO_OLD:
         parts.proposals.respond(proposal, api.Wounded(reasons.OUTLIVED_VERSIONS))
     else:

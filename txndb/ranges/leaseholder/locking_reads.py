@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from txndb.errors import reasons
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
-from txndb.ranges import api, compat
+from txndb.ranges import api
 from txndb.ranges.escalation import escalate
 from txndb.ranges.leaseholder import snapshot_reads
 from txndb.ranges.leaseholder.ingest_gate import POLL_US
@@ -31,8 +31,6 @@ def on_get(parts: Parts, request: api.Get, handle: Handle) -> Reply:
     )
     if entry is None:
         return parts.locking.explain_loss(request.txn.attempt, request.token, keys[0])
-    if mode == compat.FREE_ONLY:
-        return _get_skip_locked(parts, request, entry, handle)
     entry.origins.add_keys(request.statement_id, mode, keys)
     if request.escalate and _try_span(parts, entry, min(keys), max(keys) + b"\0", mode):
         return _read_locked(parts, request, entry, is_escalated=True)
@@ -77,7 +75,7 @@ def _try_span(parts: Parts, entry: LockEntry, start: bytes, end: bytes, mode: in
 
 def _get_skip_locked(parts: Parts, request: api.Get, entry: LockEntry, handle: Handle) -> Reply:
     """Lock and read those keys that no running transaction has locked in a conflicting mode."""
-    mode = compat.lock_mode(request)
+    mode = request.mode
     locks = parts.locks
     free: list[bytes] = []
     skipped: list[bytes] = []

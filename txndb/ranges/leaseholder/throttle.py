@@ -26,9 +26,7 @@ class WriteThrottle:
         self._time = time
         self._waits = waits
 
-    def park_if_paused(
-        self, handle: Handle, request: api.CommitRequest | api.Ingest | api.PackedIngest
-    ) -> bool:
+    def park_if_paused(self, handle: Handle, request: api.CommitRequest | api.PackedIngest) -> bool:
         """Make a write wait if writes are paused, and return whether it has to wait.
 
         Commits of system rows are exempt. They include catalog lease renewals, without which reads would stall too.
@@ -36,7 +34,7 @@ class WriteThrottle:
         is_held = self.is_held()
         if not is_held and not self.until_us:
             return False
-        if not isinstance(request, api.Ingest | api.PackedIngest) and _are_system_rows(request.writes):
+        if not isinstance(request, api.PackedIngest) and _are_system_rows(request.writes):
             return False
         wait_us = HELD_US if is_held else self.until_us - self._time.monotonic_us()
         if wait_us > 0:

@@ -52,7 +52,7 @@ class ListingPrepareRecord(PrepareRecord, frozen=True, array_like=True, gc=False
 class CarryingPrepareRecord(ListingPrepareRecord, frozen=True, array_like=True, gc=False):
     """A prepare record that also holds locks on the existence keys of its writes, each with its mode (rule M8).
 
-    Every new leader takes these locks too. Since cluster version 22.
+    Every new leader takes these locks too.
     """
 
     carried_locks: list[tuple[bytes, int]] = []
@@ -95,7 +95,7 @@ class RangeSettings(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class UninitializedMarker(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Stored instead of a replica's state to say that the replica is uninitialized. Since cluster version 3."""
+    """Stored instead of a replica's state to say that the replica is uninitialized."""
 
     replica_id: ReplicaId
     partial: RangeDescriptor | None = None

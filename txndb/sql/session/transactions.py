@@ -24,7 +24,6 @@ from txndb.errors import (
     InternalError,
     OverloadedError,
     RetryError,
-    TransactionTooLongError,
     TxndbError,
 )
 from txndb.primitives.ids import Timestamp
@@ -446,8 +445,6 @@ class Transactions:
                     self.context.label_locks(block, self.autocommit_text)
             try:
                 return await attempt(block)
-            except TransactionTooLongError:
-                raise
             except RetryError as error:
                 deadline.check_deadline(error)
                 await mark.undo()

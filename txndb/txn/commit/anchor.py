@@ -10,7 +10,6 @@ import asyncio
 
 from txndb.errors import OutcomeUnknownError, TxndbError, UnavailableError, reasons
 from txndb.ranges import api
-from txndb.releases.versions import Since
 from txndb.txn import recovery
 from txndb.txn.attempt import Attempt
 from txndb.txn.commit.signals import LocksNotTaken, key_exists
@@ -56,7 +55,7 @@ class AnchorClient:
                 raise RangeMoved
             if isinstance(response, api.Wounded):
                 raise self._attempt.fail(response.reason, response.key, response.winner)
-        elif isinstance(response, api.Moved) and self._gateway.version_in_use >= Since.LOCK_RECLAIM:
+        elif isinstance(response, api.Moved):
             raise LocksNotTaken  # Unless an earlier copy has committed the attempt, a successor can.
         return await self._outcome_after(response)
 

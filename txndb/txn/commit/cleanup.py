@@ -14,8 +14,7 @@ from txndb.encoding.keys import TABLES
 from txndb.errors import UnavailableError
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
-from txndb.releases.versions import Since
-from txndb.txn import compat, recovery
+from txndb.txn import recovery
 from txndb.txn.attempt import Attempt
 from txndb.txn.commit.participants import Participants
 from txndb.txn.commit.write_set import WriteSet
@@ -66,11 +65,7 @@ class Cleanup:
 
     def _may_wait_for_round(self) -> bool:
         """Return whether nobody is likely to need the written keys soon. All nodes read the system's keys (rule M9)."""
-        return (
-            not self._attempt.is_awaited
-            and self._write_set.keys[0] >= TABLES
-            and self._gateway.version_in_use >= Since.SETTLING_IN_ROUNDS
-        )
+        return not self._attempt.is_awaited and self._write_set.keys[0] >= TABLES
 
     def after_abort(self) -> None:
         """Start recording the abort and dropping the prepared writes. Other locks are released without waiting for
@@ -126,7 +121,7 @@ class Cleanup:
             deadline_us,
             is_from_gateway=True,
         )
-        await compat.forget_decision(self._gateway, attempt_id, self._write_set.anchor, deadline_us)
+        self._gateway.finisher.forget(attempt_id, self._write_set.anchor)
 
     async def _drop_and_release(self) -> None:
         with self._unregister_afterwards():

@@ -22,13 +22,12 @@ from operator import itemgetter
 
 from msgspec.structs import replace
 
-from txndb.errors import OutcomeUnknownError, TransactionTooLongError, TxndbError, UnavailableError, reasons
+from txndb.errors import OutcomeUnknownError, TxndbError, UnavailableError, reasons
 from txndb.primitives.ids import Timestamp, attempt_start, physical_us
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import is_existence_key_of_any
-from txndb.releases.versions import Since
-from txndb.resources.limits import CHECKED_LOCKS_MAX, FUTURE_US_MAX, OUTCOME_TTL_US, OUTCOME_TTLS_MAX
+from txndb.resources.limits import CHECKED_LOCKS_MAX, FUTURE_US_MAX, OUTCOME_TTL_US
 from txndb.txn import recovery
 from txndb.txn.api import Lock
 from txndb.txn.attempt import Attempt
@@ -163,7 +162,7 @@ class Committer:
     async def run(self) -> Timestamp:
         """Return the commit timestamp, or raise. In both cases the attempt has ended."""
         try:
-            if self._write_set.is_small and self._gateway.version_in_use >= Since.LOCKS_WITH_COMMIT:
+            if self._write_set.is_small:
                 await self._defer_locks()
             else:
                 await self._take_locks()
@@ -241,25 +240,17 @@ class Committer:
         await self._take_locks()
         return None
 
-    async def _renew(self, age_us: int) -> None:
-        """Continue under a new attempt id, at any age (rule Z5). An older cluster version limits the age instead.
+    async def _renew(self) -> None:
+        """Continue under a new attempt id, at any age (rule Z5).
 
         A range in which it took its first lock late, or has none yet, would refuse the old id as too old (rule M6). The
         old attempt has sent no request that could commit it, so it needs no outcome.
         """
-        gateway = self._gateway
-        if gateway.version_in_use >= Since.LOCKS_WITH_COMMIT:
-            # Each range passes the locks on at the successor's first request, or when it finds the old attempt gone.
-            successor = await self._name_successor()
-            # A leaseholder would recall an entry without a successor, which ends all reclaiming (Y2).
-            await held_locks.release_strays(gateway.sender, self._attempt)
-            self._continue_as(successor)
-        elif age_us > OUTCOME_TTLS_MAX * gateway.outcome_ttl_us:
-            raise TransactionTooLongError(
-                "could not serialize access: the transaction has run for too long to commit",
-                detail=f"Reason: {reasons.OUTLIVED_RETENTION}.",
-                hint="Divide the work into shorter transactions.",
-            )
+        # Each range passes the locks on at the successor's first request, or when it finds the old attempt gone.
+        successor = await self._name_successor()
+        # A leaseholder would recall an entry without a successor, which ends all reclaiming (Y2).
+        await held_locks.release_strays(self._gateway.sender, self._attempt)
+        self._continue_as(successor)
 
     async def _name_successor(self) -> api.TxnMeta:
         """Choose the id of the attempt that inherits this one's locks, and tell the leaseholders."""
@@ -291,7 +282,7 @@ class Committer:
         candidate_ts = _candidate_timestamp(gateway, self._attempt)
         age_us = physical_us(candidate_ts) - physical_us(attempt_start(self._attempt.meta.attempt))
         if age_us > RENEWED_AFTER_US or 2 * age_us > gateway.outcome_ttl_us:
-            await self._renew(age_us)
+            await self._renew()
             candidate_ts = _candidate_timestamp(gateway, self._attempt)
         # A leaseholder checks this too, but might first wait for the timestamp with the locks held (T2).
         self._attempt.check_catalog_lease(candidate_ts)
@@ -353,15 +344,13 @@ class Committer:
         """
         write_set = self._write_set
         footprint = self._attempt.footprint
-        version = self._gateway.version_in_use
-        if not write_set.is_small or footprint.optimistic_pages or version < Since.PARALLEL_COMMITS:
+        if not write_set.is_small or footprint.optimistic_pages:
             return False
         unwritten_keys = footprint.unwritten_keys(write_set.values)
         if unwritten_keys is None:
             return False
         if unwritten_keys and not (
-            version >= Since.CARRIED_LOCKS
-            and write_set.may_carry_locks
+            write_set.may_carry_locks
             and all(is_existence_key_of_any(key, write_set.values) for key in unwritten_keys)
         ):
             return False
@@ -396,11 +385,7 @@ class Committer:
 
     async def _two_phase(self) -> api.Outcome:
         attempt = self._attempt
-        is_staged = (
-            not self._write_set.fits_one_entry
-            and self._gateway.version_in_use >= Since.STAGED_COMMITS
-            and await self._participants.needs_staging()
-        )
+        is_staged = not self._write_set.fits_one_entry and await self._participants.needs_staging()
         if is_staged:
             await split_ranges_for(self._gateway, attempt.buffer)
         candidate_ts = _candidate_timestamp(self._gateway, attempt)

@@ -20,7 +20,6 @@ from txndb.memory.budget import MemoryBudget, MemoryKind
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED
-from txndb.releases.versions import Since
 from txndb.txn.api import Span
 from txndb.txn.attempt import Attempt
 from txndb.txn.dispatch import split_and_send, split_locks
@@ -64,10 +63,7 @@ async def limit_locks(gateway: Gateway, attempt: Attempt) -> None:
     # If locks cannot escalate, the next try waits until they have doubled, which keeps the total cost linear.
     if max(records_max(budget), 2 * footprint.unescalated_count) < footprint.record_count < HOPELESS_RECORDS:
         footprint.drop_repeats()
-        if (
-            2 * footprint.record_count > records_max(budget)
-            and gateway.version_in_use >= Since.LOCK_ESCALATION
-        ):
+        if 2 * footprint.record_count > records_max(budget):
             await _escalate(gateway.sender, attempt)
         footprint.unescalated_count = footprint.record_count
     footprint.check_above_count = footprint.record_count + uncounted_records(budget)

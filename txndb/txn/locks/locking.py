@@ -24,9 +24,7 @@ from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.leaseholder import at_once
 from txndb.ranges.lockitems import EXCLUSIVE, RUN_MIN, SHARED, existence_key_of, without_existence_keys
-from txndb.releases.versions import Since
 from txndb.resources.limits import GET_KEYS_MAX
-from txndb.txn import compat
 from txndb.txn.api import Lock, Span
 from txndb.txn.attempt import Attempt
 from txndb.txn.buffer.memtable import bytes_of
@@ -181,7 +179,7 @@ class Locker:
         keys = [key, existence_key_of(key)] if lock is Lock.UPDATE else [key]
         if key in footprint.cache.values or attempt.buffer.values_at(None, (key,)):
             return None
-        if self.gateway.version_in_use < Since.PREFETCH or (descriptor := sender.sole_range(keys)) is None:
+        if (descriptor := sender.sole_range(keys)) is None:
             return None
         request = api.Get(
             txn=attempt.meta,
@@ -298,7 +296,7 @@ class Locker:
             wait_policy=attempt.waits.policy,
             grace_us=attempt.waits.grace_us,
             statement_id=attempt.waits.statement_id,
-            no_wound=attempt.waits.no_wound and self.gateway.version_in_use >= Since.METADATA_LOCKS,
+            no_wound=attempt.waits.no_wound,
         )
         response = await self.send(start, request, self.gateway.sender.deadline_us())
         granted = attempt.expect(response, api.Values)
@@ -307,7 +305,7 @@ class Locker:
         self.record_mode(granted.token, [(start, end)], EXCLUSIVE)
         return end
 
-    async def send(self, key: bytes, request: compat.LockRequest, deadline_us: int) -> api.Response:
+    async def send(self, key: bytes, request: api.LockingRequest, deadline_us: int) -> api.Response:
         """Send a lock request to the leaseholder of `key`, and note it as pending for deadlock detection.
 
         If the request is canceled or gets no usable answer, the leaseholder may still queue or grant it, so it is
@@ -319,7 +317,6 @@ class Locker:
         gateway = self.gateway
         if self.attempt.yielding.read_ts:
             return await yielding.read(gateway, self.attempt, key, request)
-        request = compat.adapt_lock_request(gateway.version_in_use, request)
         waits = self.attempt.waits
         waits.request_count += 1
         waits.pending_request = waits.request_count

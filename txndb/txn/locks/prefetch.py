@@ -14,7 +14,6 @@ from typing import Final
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, existence_key_of, without_existence_keys
-from txndb.releases.versions import Since
 from txndb.txn.dispatch import split_and_send, split_keys
 from txndb.txn.locks import withdrawal
 from txndb.txn.locks.held_locks import recheck_loss
@@ -31,7 +30,7 @@ async def prefetch(locker: Locker, keys: Sequence[bytes], parents: Sequence[byte
     attempt = locker.attempt
     footprint = attempt.footprint
     attempt.check_not_wounded()
-    if len(keys) + len(parents) > KEYS_MAX or gateway.version_in_use < Since.PREFETCH:
+    if len(keys) + len(parents) > KEYS_MAX:
         return False
     footprint.cache.make_room()
     attempt.upgrades.note_writes(keys)

@@ -17,7 +17,6 @@ from txndb.primitives.ids import Token
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, RUN_MIN, SHARED
-from txndb.releases.versions import Since
 from txndb.resources.limits import GET_KEYS_MAX
 from txndb.txn.api import LockMark, Span
 from txndb.txn.attempt import Attempt
@@ -36,8 +35,6 @@ async def downgrade_since(
     Exclusive key locks become shared. At READ COMMITTED, the locks are released instead, but in a migration only if
     nothing that they protect has been used (rule D11).
     """
-    if gateway.version_in_use < Since.LOCK_DOWNGRADES:
-        return
     sender = gateway.sender
     footprint = attempt.footprint
     releases = attempt.waits.releases_reads or (is_unused and attempt.waits.no_wound)
@@ -53,7 +50,7 @@ async def downgrade_since(
             (footprint.shared if isinstance(lock, bytes) else footprint.exclusive)[lock] = token
     with _failing_if_interrupted(attempt):
         await _send_downgrades(sender, attempt, points, still_read=still_read)
-        if releases and gateway.version_in_use >= Since.WAIT_POLICIES:
+        if releases:
             await _send_downgrades(sender, attempt, _spans_by_token(exclusive, footprint.exclusive))
             await _send_downgrades(
                 sender, attempt, _spans_by_token(shared, footprint.shared), span_mode=SHARED

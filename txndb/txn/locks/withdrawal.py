@@ -16,7 +16,6 @@ from txndb.errors import UnavailableError
 from txndb.primitives.ids import Token
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
-from txndb.releases.versions import Since
 from txndb.txn.api import Span
 from txndb.txn.attempt import Attempt
 from txndb.txn.dispatch import expect, split_and_send, split_locks
@@ -48,7 +47,7 @@ def abandon(gateway: Gateway, attempt: Attempt, key: bytes, span: Span) -> None:
     """
     footprint = attempt.footprint
     footprint.add_stray(key)
-    if gateway.version_in_use >= Since.WITHDRAWN_REQUESTS and not attempt.yielding.read_ts:
+    if not attempt.yielding.read_ts:
         footprint.abandoned += (span,)
         if footprint.has_savepoints:
             gateway.spawn(withdraw(gateway.sender, attempt, [span]), "withdrawal")

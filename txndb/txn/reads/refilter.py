@@ -1,9 +1,8 @@
 """Runs a scan's pushed-down filter or aggregate again at the gateway, after it raised an error at a leaseholder.
 
-The leaseholder's error must not simply fail the statement. The offending row was not locked yet (rule K2), the
-transaction may have overwritten it in its own buffer, or the leaseholder may run an earlier release that does not know
-a type. A leaseholder also gives up on a slow regular expression, because it cannot pause. At the gateway, the filter or
-aggregate sees exactly the rows that the transaction sees.
+The leaseholder's error must not simply fail the statement. The offending row was not locked yet (rule K2), or the
+transaction may have overwritten it in its own buffer. A leaseholder also gives up on a slow regular expression, because
+it cannot pause. At the gateway, the filter or aggregate sees exactly the rows that the transaction sees.
 """
 
 from __future__ import annotations

@@ -13,7 +13,6 @@ from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.leaseholder.at_once import RowTest
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, existence_key_of
-from txndb.releases.versions import Since
 from txndb.resources.limits import LOCKED_SPANS_MAX
 from txndb.txn.api import KeyValue, Lock, ScanOptions, Span, SpanBatch
 from txndb.txn.buffer.overlay import scan_with_writes
@@ -77,8 +76,8 @@ class LockingReader:
         writes.update(zip(unwritten_keys, values, strict=True))
         return list(map(writes.__getitem__, keys))
 
-    def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
-        return self._gateway.version_in_use >= since and not self.has_writes_in(start, end)
+    def can_push_down(self, start: bytes, end: bytes) -> bool:
+        return not self.has_writes_in(start, end)
 
     def snapshot_of(self, start: bytes, end: bytes) -> None:
         return None
@@ -184,8 +183,7 @@ class LockingReader:
         (lock only the matching rows), and at READ COMMITTED, where a request for many spans would wait until all are
         free at once.
         """
-        needs_separate_requests = self._attempt.waits.no_wound or _searches_rows_to_write(options)
-        if needs_separate_requests or self._gateway.version_in_use < Since.MULTI_SPAN_SCANS:
+        if self._attempt.waits.no_wound or _searches_rows_to_write(options):
             return one_by_one(self.scan, spans, options)
         return MultiSpanScan(self, self._gateway.sender, spans, options, parallel=False).batches()
 
@@ -242,7 +240,6 @@ class LockingReader:
             not self._is_retry
             and not self._attempt.waits.no_wound
             and len(self._attempt.footprint.optimistic_pages) < optimistic_scan.PAGES_MAX
-            and self._gateway.version_in_use >= Since.OPTIMISTIC_SCANS
         )
 
     def _record_page(

@@ -16,7 +16,6 @@ from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import existence_key_of, group_with_existence_keys, without_existence_keys
-from txndb.txn import compat
 from txndb.txn.api import Claim, Lock
 from txndb.txn.dispatch import split_and_send, split_keys
 from txndb.txn.locks.locking import Locker, StoredValues, lock_mode, with_existence_keys
@@ -52,7 +51,6 @@ async def claim(locker: Locker, keys: Sequence[bytes], lock: Lock, since: Timest
     gateway = locker.gateway
     if cleanups := gateway.cleanups():
         await asyncio.wait(cleanups, timeout=CLEANUP_WAIT_S)
-    lock = compat.lock_for_skip_locked(gateway.version_in_use, lock)
     if lock is Lock.KEY_SHARE and locker.attempt.waits.no_wound:
         return await _claim_existence_keys(locker, keys, since)
     keys_to_lock = dict.fromkeys(with_existence_keys(keys) if lock is Lock.UPDATE else keys)
@@ -108,7 +106,6 @@ async def _lock_free_keys(
     """Ask one range to lock `keys`, skipping any that are locked by others, and record the locks that it granted."""
     attempt = locker.attempt
     attempt.check_not_wounded()
-    version = locker.gateway.version_in_use
     request = api.Get(
         txn=attempt.meta,
         token=attempt.footprint.token_for(descriptor),
@@ -125,7 +122,7 @@ async def _lock_free_keys(
         response = attempt.expect(await locker.send(keys[0], request, deadline_us), api.Values)
     except LockTimeoutError:
         return api.Values(token=b"", values=[], newest=Timestamp(0), skipped=tuple(keys))
-    skipped = compat.skipped_keys(version, request, response)
+    skipped = response.skipped
     locked_keys = list(filterfalse(set(skipped).__contains__, keys)) if skipped else keys
     locker.record_spans(descriptor, response.token, zip(without_existence_keys(locked_keys), repeat(None)))
     if not locked_keys:
@@ -134,4 +131,4 @@ async def _lock_free_keys(
         attempt.footprint.contended_key = locked_keys[0]
     locker.record_mode(response.token, locked_keys, request.mode)
     locker.record_version(response.newest)
-    return api.Values(response.token, response.values, response.newest, skipped)
+    return response

@@ -11,14 +11,13 @@ from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.leaseholder import at_once
-from txndb.releases.versions import Since
 from txndb.storage.history import HistoryPage, Period
 from txndb.txn.api import KeyValue, Lock, ScanOptions, Span, SpanBatch
 from txndb.txn.attempt import Attempt
 from txndb.txn.buffer.overlay import scan_with_writes
 from txndb.txn.dispatch import Parts, expect, send_to_first_range, split_and_send, split_keys
 from txndb.txn.gateway import Gateway, must_be_bounded
-from txndb.txn.reads.multispan import MultiSpanScan, one_by_one
+from txndb.txn.reads.multispan import MultiSpanScan
 from txndb.txn.reads.readahead import read_ahead
 from txndb.txn.reads.refilter import compile_filter, is_expression_error, refiltered
 from txndb.txn.routing import Sender
@@ -53,8 +52,8 @@ class SnapshotReads:
         """
         return False
 
-    def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
-        return self._gateway.version_in_use >= since and not self.has_writes_in(start, end)
+    def can_push_down(self, start: bytes, end: bytes) -> bool:
+        return not self.has_writes_in(start, end)
 
     def snapshot_of(self, start: bytes, end: bytes) -> Timestamp | None:
         return None if self.has_writes_in(start, end) else self.fix()
@@ -154,8 +153,6 @@ class SnapshotReads:
                         yield rows
 
     def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
-        if self._gateway.version_in_use < Since.MULTI_SPAN_SCANS:
-            return one_by_one(self.scan, spans, options)
         return MultiSpanScan(self, self._sender, spans, options, parallel=True).batches()
 
     async def first_pages(

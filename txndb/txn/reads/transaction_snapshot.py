@@ -18,7 +18,6 @@ import msgspec
 from txndb.errors import ConcurrentUpdateError
 from txndb.errors.retry_causes import RetryCause
 from txndb.primitives.ids import Timestamp
-from txndb.releases.versions import Since
 from txndb.storage.history import Period, Version
 from txndb.txn.api import KeyValue, Lock, ScanOptions, Span, SpanBatch
 from txndb.txn.locks.locking import Locker
@@ -88,8 +87,8 @@ class PinnedRead(UnlockedRead):
             for key in keys:
                 self._snapshot.require_visible(key, key + b"\0")
 
-    def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
-        return not self.locks_reads and super().can_push_down(start, end, since)
+    def can_push_down(self, start: bytes, end: bytes) -> bool:
+        return not self.locks_reads and super().can_push_down(start, end)
 
     def snapshot_of(self, start: bytes, end: bytes) -> Timestamp | None:
         self._snapshot.require_visible(start, end)
