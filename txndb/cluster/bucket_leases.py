@@ -35,7 +35,7 @@ _COLUMNS: Final = "tablespace:name bucket:int4 range_id leaseholder sql_address:
 
 
 class BucketLease(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A node's claim that it leads a range that holds a bucket or a part of it. Since cluster version 15."""
+    """A node's claim that it leads a range that holds a bucket or a part of it."""
 
     group_id: int
     bucket: int

@@ -13,7 +13,6 @@ import msgspec
 from txndb.cluster.role import NodeRole
 from txndb.errors import TxndbError
 from txndb.primitives.ids import NodeId
-from txndb.releases.versions import Since
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.collation_check import CollationCheck
 from txndb.sql.session.shared.services import SqlServices
@@ -72,16 +71,11 @@ class CollationMonitor:
             self._node.spawn(self._run_round(), "collation check")
 
     def _is_round_due(self) -> bool:
-        if self._last_round_us is None or self._peers != self._peers_to_ask():
+        if self._last_round_us is None or self._peers != sorted(self._node.live_peers):
             return True
         has_work = self.troubles() or self._check.pending() or not self._newest_catalog.version
         pause_us = ROUND_US if has_work else IDLE_ROUND_US
         return self._node.env.time.monotonic_us() >= self._last_round_us + pause_us
-
-    def _peers_to_ask(self) -> list[NodeId]:
-        return (
-            sorted(self._node.live_peers) if self._node.version_in_use >= Since.COLLATION_FINGERPRINTS else []
-        )
 
     async def _run_round(self) -> None:
         try:
@@ -118,7 +112,7 @@ class CollationMonitor:
             await self._services.scheduler.in_background(work)
 
     async def _ask_peers(self) -> None:
-        self._peers = self._peers_to_ask()
+        self._peers = sorted(self._node.live_peers)
         calls = [
             self._node.member_calls.ask(peer, _SUBJECT, question=True, answer=CollationReport)
             for peer in self._peers

@@ -13,7 +13,6 @@ from txndb.cluster.role import NodeRole
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import NodeId
 from txndb.ranges.contention import Conflict, ConflictCounts
-from txndb.releases.versions import Since
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.activity import StatementKey
 from txndb.sql.catalog.descriptors import READ_ALL_STATS_ID, TableDesc
@@ -66,8 +65,6 @@ class ClusterContention:
 
     async def collect(self, nodes: list[NodeId]) -> tuple[list[Contention], list[NodeId]]:
         """Return the contention on these nodes, the longest total wait first, and the nodes that have answered."""
-        if self._node.version_in_use < Since.CONTENTION:
-            nodes = [self._node.node]
         reports = await self._ask(nodes, _COUNTS, True, list[tuple[Conflict, ConflictCounts]])
         conflicts = [pair for report in reports.values() for pair in report]
         statement_ids = {conflict.waiting_statement_id for conflict, _ in conflicts}

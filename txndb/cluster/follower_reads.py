@@ -17,7 +17,6 @@ from txndb.primitives.ids import NodeId, RangeId, Timestamp, make_timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.stale import readable_ts
-from txndb.releases.versions import Since
 from txndb.txn.routing import raise_refused
 from txndb.txn.tracing import RANGES_READ
 
@@ -111,7 +110,7 @@ class FollowerReads:
         node = self._node
         now_us = self._node.env.time.monotonic_us()
         due = now_us - self._reminded_us.get(descriptor.range_id, -REMIND_US) >= REMIND_US
-        if due and len(descriptor.replicas) > 1 and node.version_in_use >= Since.FOLLOWER_READS:
+        if due and len(descriptor.replicas) > 1:
             while self._reminded_us and now_us - next(iter(self._reminded_us.values())) >= REMIND_US:
                 self._reminded_us.popitem(last=False)
             self._reminded_us[descriptor.range_id] = now_us

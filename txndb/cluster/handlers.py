@@ -164,7 +164,6 @@ def _on_alive_reply(node: ReceivingNode, sender: NodeId, item: AliveReply) -> No
 
 
 def _on_members(node: ReceivingNode, sender: NodeId, item: Members) -> None:
-    node.introduced[sender] = None
     node.membership.merge(item.members, is_relayed=True)
     node.membership.learn_sql_address(sender, item.members)
     host_clock.on_reached(node)  # even if nothing is new: the sender may have begun to serve

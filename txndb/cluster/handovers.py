@@ -21,7 +21,6 @@ from txndb.primitives.ids import NodeId, RangeId
 from txndb.ranges.handover import add_piece
 from txndb.ranges.outputs import Handover
 from txndb.ranges.replica import Replica
-from txndb.releases.versions import Since
 
 SUBJECT: Final = "locks"
 OFFER_LASTS_S: Final = 5.0
@@ -43,10 +42,6 @@ class HandoverNode(Protocol):
     @property
     def store(self) -> Store:
         """The replicas."""
-
-    @property
-    def version_in_use(self) -> int:
-        """The cluster version."""
 
     def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
         """Run a coroutine as a task of the node."""
@@ -82,9 +77,8 @@ class Handovers:
 
     def offer(self, range_id: RangeId, term: int, pieces: Iterator[bytes]) -> None:
         """Keep the pieces of a lock table for the range's leader in `term`."""
-        if self._node.version_in_use >= Since.HANDOVER_IN_PIECES:
-            self._offers[range_id, term] = offer = _Offer(pieces)
-            self._node.spawn(self._expire((range_id, term), offer), f"offer the locks of r{range_id}")
+        self._offers[range_id, term] = offer = _Offer(pieces)
+        self._node.spawn(self._expire((range_id, term), offer), f"offer the locks of r{range_id}")
 
     async def _expire(self, key: tuple[RangeId, int], offer: _Offer) -> None:
         with suppress(TimeoutError):
@@ -112,10 +106,8 @@ class Handovers:
     async def _fetch(self, replica: Replica, source: NodeId, handover: Handover) -> None:
         number = 0
         while replica.handover is handover and handover.is_arriving:
-            piece = None
-            if self._node.version_in_use >= Since.HANDOVER_IN_PIECES:
-                request = PieceRequest(replica.range_id, handover.term, number)
-                piece = await self._calls.ask(source, SUBJECT, request, bytes)
+            request = PieceRequest(replica.range_id, handover.term, number)
+            piece = await self._calls.ask(source, SUBJECT, request, bytes)
             if piece is None or not add_piece(handover, piece):
                 self._node.env.event(
                     f"range {replica.range_id}: node {source} did not hand over its locks, so it counts as failed"

@@ -8,13 +8,12 @@ from __future__ import annotations
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Hurry
 from txndb.primitives.ids import NodeId
-from txndb.releases.versions import Since
 
 
 def send_hurry(node: NodeRole, gateway: NodeId, hurry: Hurry) -> None:
     if gateway == node.node:
         on_hurry(node, gateway, hurry)
-    elif node.version_in_use >= Since.SETTLING_IN_ROUNDS:
+    else:
         node.send(gateway, hurry)
 
 

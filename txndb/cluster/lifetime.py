@@ -7,7 +7,7 @@ from typing import Final
 from txndb.cluster.placement.tally import Tally
 from txndb.cluster.role import NodeRole
 from txndb.primitives.metric_labels import labeled
-from txndb.ranges.descriptor import NODE_ID_MAX, sequence_max
+from txndb.ranges.descriptor import NODE_ID_MAX, SEQUENCE_MAX
 from txndb.storage.raftlog.format import RANGE_ID_MAX, SEGMENT_MAX
 
 TOMBSTONES_MAX: Final = 1_000_000
@@ -17,7 +17,7 @@ TOMBSTONES_MAX: Final = 1_000_000
 def lifetime_metrics(node: NodeRole, tally: Tally) -> dict[str, float]:
     tally.update(node.store)
     shares = {
-        "replica_ids": tally.next_sequence_max / sequence_max(node.version_in_use),
+        "replica_ids": tally.next_sequence_max / SEQUENCE_MAX,
         "range_ids": tally.range_id_max / RANGE_ID_MAX,
         "node_ids": node.node / NODE_ID_MAX,
         "log_segments": node.store.log.floor / SEGMENT_MAX,

@@ -24,7 +24,6 @@ from txndb.cluster.placement.store_pool import AWAY_US
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Notified, NotifyAgain
 from txndb.primitives.ids import NodeId
-from txndb.releases.versions import Since
 from txndb.sql.session.notifications import Notification, Notifications
 from txndb.txn.gather import gather
 
@@ -60,8 +59,6 @@ class Notifier:
         node.member_calls.answer(_END, tuple[NodeId, int, int], self._on_end)
 
     def _send(self, database_id: int, notifications: list[Notification]) -> None:
-        if self._node.identity.version < Since.NOTIFY:
-            return
         for start in range(0, len(notifications), MESSAGE_TEXTS):
             self._last_number += 1
             texts = [
@@ -112,7 +109,7 @@ class Notifier:
     async def announce_end(self) -> None:
         """Spare the peers' listeners a warning at a graceful stop. Call this once no session can commit any more."""
         node = self._node
-        if node.version_in_use < Since.PLANNED_STOPS or self._notifications.is_sending:
+        if self._notifications.is_sending:
             return
         end = (node.node, node.incarnation, self._last_number)
         await gather(
@@ -129,8 +126,7 @@ class Notifier:
     def on_peer_up(self, peer: NodeId) -> None:
         """Send the latest sequence number to a peer that has connected, so that it can detect missed notifications."""
         self._resend_requests.pop(peer, None)
-        if self._node.identity.version >= Since.NOTIFY:
-            self._node.send(peer, Notified(self._node.incarnation, self._last_number))
+        self._node.send(peer, Notified(self._node.incarnation, self._last_number))
 
     def on_notified(self, sender: NodeId, item: Notified) -> None:
         """Deliver another node's notifications, or ask for missing ones first."""

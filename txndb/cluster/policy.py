@@ -1,17 +1,17 @@
 """The cluster's policy, which operators set: settings, zones of tables, and which members are leaving.
 
-It is one value, in one row (`txndb.cluster.placement.keeper`). Since cluster version 3.
+It is one value, in one row (`txndb.cluster.placement.keeper`).
 """
 
 from __future__ import annotations
 
 import enum
+from typing import Final
 
 import msgspec
 
 from txndb.encoding.keys import TABLES, decode_element, decode_group_prefix, table_prefix
 from txndb.primitives.ids import NodeId
-from txndb.releases.versions import Since
 from txndb.resources.limits import LARGE_RANGE_BYTES, RANGE_BYTES_SPLIT, REPLICATION_FACTOR
 
 LocalityConstraints = tuple[str, ...]
@@ -53,9 +53,8 @@ class Zone(msgspec.Struct, frozen=True, omit_defaults=True):
         return min(self.range_max_bytes, RANGE_BYTES_SPLIT) // 2
 
 
-def default_zone(cluster_version: int) -> Zone:
-    """Return the zone with which a cluster begins, and to which an operator can reset it."""
-    return Zone(range_max_bytes=LARGE_RANGE_BYTES) if cluster_version >= Since.LARGE_RANGES else Zone()
+DEFAULT_ZONE: Final = Zone(range_max_bytes=LARGE_RANGE_BYTES)
+"""The zone with which a cluster begins, and to which an operator can reset it."""
 
 
 class TableZone(msgspec.Struct, frozen=True):

@@ -73,10 +73,6 @@ class NodeRole(HoldingNode, KV, Protocol):
     version: ClusterVersion
     live_peers: dict[NodeId, None]
     """The peers that have a route, which is direct or through a relay."""
-    introduced: dict[NodeId, None]
-    """The peers that have sent their member list, which shows that they have finished joining and can
-    answer messages.
-    """
     finisher: Finisher
     transactions: dict[bytes, Attempt]
     """The read-write transactions that this node coordinates, by attempt id. Any that is not listed loses its locks

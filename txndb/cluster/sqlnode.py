@@ -38,7 +38,6 @@ from txndb.errors import (
 )
 from txndb.primitives.ids import NodeId, Timestamp
 from txndb.ranges.descriptor import node_of
-from txndb.releases.versions import Since
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sql.adoption import JobAdopter
 from txndb.sql.backup.archive import Location
@@ -160,8 +159,6 @@ class SqlNode:
 
     async def slot_protections(self) -> list[ProtectedTimestamp]:
         """Read the protected timestamps of the replication slots."""
-        if self._node.version_in_use < Since.LOGICAL_REPLICATION:
-            return []
         return await read_slot_protections(self._node, self.leases.current_catalog())
 
     async def _load_catalog(self, view: ReadView, version: int, known: Catalog | None) -> Catalog:
@@ -263,10 +260,9 @@ class SqlNode:
     async def range_sizes(self, start: bytes, end: bytes) -> list[RangeSize]:
         """The bounds and approximate sizes of the ranges that overlap [start, end), in key order."""
         sender = self._node.sender
-        count_until = end if self._node.version_in_use >= Since.EXTENTS else b""
         sizes = []
         while start < end:
-            description = await sender.describe(start, sender.deadline_us(), count_until=count_until)
+            description = await sender.describe(start, sender.deadline_us(), count_until=end)
             descriptor = description.descriptor
             sizes.append(RangeSize(descriptor.start, descriptor.end, description.bytes, description.counted))
             start = descriptor.end
@@ -357,8 +353,6 @@ class SqlNode:
 
     async def _split_buckets(self) -> None:
         """Split hash-sharded indexes and groups at their buckets, in case the node that created one has failed to."""
-        if self._node.version_in_use < Since.HASH_SHARDING:
-            return
         with reading(self.services, None) as block:
             catalog = await block.catalog_use.catalog_for()
         starts = {
@@ -373,8 +367,6 @@ class SqlNode:
         """Let the ranges of a dropped table, index or group be merged away, and remove its zone."""
         node = self._node
         table_id = index.table_id
-        if node.version_in_use < Since.PLACEMENT:
-            return
         starts = [
             shape.start
             for start, end in index.spans

@@ -7,7 +7,6 @@ from typing import Final, TypeVar
 from txndb.cluster.members.failure_detector import FailureDetector
 from txndb.cluster.role import NodeRole
 from txndb.primitives.ids import NodeId
-from txndb.releases.versions import Since
 from txndb.sql.catalog.activity import StatementFilter, StatementReport
 from txndb.sql.session.configuration.settings import Settings
 from txndb.sql.session.shared.services import SqlServices
@@ -90,8 +89,9 @@ class StatisticsPeers:
 
     async def _ask_all(self, subject: str, question: bool | StatementFilter, answer: type[T]) -> list[T]:
         node = self._node
-        peers = list(node.live_peers) if node.version_in_use >= Since.STATISTICS else []
-        answers = await gather([node.member_calls.ask(peer, subject, question, answer) for peer in peers])
+        answers = await gather(
+            [node.member_calls.ask(peer, subject, question, answer) for peer in node.live_peers]
+        )
         return [reply for reply in answers if reply is not None]
 
     async def reports(self) -> list[StatementReport]:

@@ -12,7 +12,6 @@ from txndb.console.peers import Answers, members_of, reachable
 from txndb.console.query import Query
 from txndb.console.units import duration
 from txndb.ranges.contention import ConflictCounts
-from txndb.releases.versions import Since
 from txndb.sql.catalog.activity import StatementKey
 
 _PAIRS_PER_PAGE: Final = 25
@@ -59,8 +58,7 @@ class ContentionPage:
             for table_id, waiting, blocking, counts in shown
         ]
         missing = [member.node for member in members_of(node) if member.node not in answered]
-        is_upgraded = node.version_in_use >= Since.CONTENTION
-        answers: Answers[None] = Answers({}, missing, []) if is_upgraded else Answers({}, [], missing)
+        answers: Answers[None] = Answers({}, missing)
         pairs = table(
             f"Recent lock waits and aborts ({len(entries):,})",
             ("table", "*waiting statement", "*blocking statement", *(f">{name}" for name in _ORDERS)),

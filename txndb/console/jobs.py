@@ -9,8 +9,7 @@ from txndb.cluster.node import Node
 from txndb.console.background import BackgroundRead
 from txndb.console.markup import Html, progress_bar, state, table, tag
 from txndb.console.query import ROWS, Query
-from txndb.console.units import age, duration, size, utc
-from txndb.releases.versions import Since
+from txndb.console.units import age, duration, utc
 from txndb.sql.cron_scheduler import read_summaries
 from txndb.sql.jobs.records import FINISHED_KEPT_US, JobRecord, Status, read_jobs
 from txndb.sql.jobs.schedule_health import ScheduleHealth, ScheduleState
@@ -82,8 +81,6 @@ class JobsPage:
         )
 
     async def page(self, query: Query) -> object:
-        if self._node.version_in_use < Since.JOBS:
-            return await self._running_in_sessions()
         await gather([self._reading.refresh(), self._cron_reading.refresh()])
         if not self._read_us:
             return tag("p", "The job records cannot be read at the moment.", class_="notice")
@@ -106,21 +103,6 @@ class JobsPage:
             ),
             pages,
         )
-
-    async def _running_in_sessions(self) -> Html:
-        """List the jobs that run inside sessions, for cluster versions without job records."""
-        rows = []
-        for one in (await self._node.sql.services.sessions.survey()).sessions:
-            started = (
-                one.process_id,
-                tag("code", one.query),
-                duration(self._node.env.time.wall_us() - one.query_us),
-            )
-            if one.copying is not None:
-                rows.append((*started, one.copying.phase, size(one.copying.bytes_done)))
-            elif one.progress is not None:
-                rows.append((*started, one.progress.phase, f"{one.progress.rows_done:,} rows"))
-        return table("Active", (">pid", "*statement", ">age", "phase", ">done"), rows, _NONE_ACTIVE)
 
 
 def _schedule_row(health: ScheduleHealth, now_us: int) -> tuple[object, ...]:

@@ -156,7 +156,6 @@ class Overview:
         return (
             tag("div", self._tiles(states, reports), class_="tiles"),
             tag("div", controls, class_="controls"),
-            Answers({}, [], reports.older).notice("figures"),
             await _charts(_SQL_FIGURES, history, window, by_node=by_node),
             self._nodes(
                 views, states, reports.by_node, {n: h.get(window.end_us) for n, h in history.items()}
@@ -196,7 +195,7 @@ class Overview:
         problems = [state(f"{len(stopped):,} without a quorum", "bad")] * bool(stopped)
         problems += [state(f"{lacking:,} under-replicated", "warning")] * bool(lacking)
         led_bytes = sum(one.led_bytes for one in reports.by_node.values())
-        at_least = "≥ " if stopped or reports.older else ""
+        at_least = "≥ " if stopped else ""
         connections = sum(one.connections for one in reports.by_node.values())
         gateways = sum(report.connections > 0 for report in reports.by_node.values())
         versions = f"Cluster version {node.version.in_use}, clock bound {duration(node.clock.error_bound_us)}"

@@ -1,7 +1,7 @@
 """Collects data for a console page from all nodes, and keeps track of the nodes that did not reply.
 
-Nodes that are known to be unresponsive, or whose version has no console, are not asked. So only a node that has just
-stopped can delay a page, and at most by the timeout of one request between nodes.
+Nodes that are known to be unresponsive are not asked. So only a node that has just stopped can delay a page, and at
+most by the timeout of one request between nodes.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ from txndb.cluster.policy import DecommissionStage
 from txndb.cluster.wire.messages import Member
 from txndb.console.markup import Html, tag
 from txndb.primitives.ids import NodeId
-from txndb.releases.versions import Since
 from txndb.txn.gather import gather
 
 T = TypeVar("T")
@@ -22,21 +21,18 @@ _NAMED_MAX: Final = 8
 
 
 class Answers(NamedTuple, Generic[T]):
-    """The replies to a request that was sent to all nodes, and the nodes that did not reply or run an older version."""
+    """The replies to a request that was sent to all nodes, and the nodes that did not reply."""
 
     by_node: dict[NodeId, T]
     silent: list[NodeId]
-    older: list[NodeId]
 
     def notice(self, what: str) -> Html:
         """Return an HTML notice that lists the nodes whose data is missing from the page, if any. `what` names the
         data.
         """
-        reasons = ((self.silent, "no answer"), (self.older, "older version"))
-        parts = [f"{nodes_text(nodes)} ({reason})" for nodes, reason in reasons if nodes]
-        return (
-            tag("p", f"Missing: the {what} of {' and '.join(parts)}.", class_="notice") if parts else Html()
-        )
+        if not self.silent:
+            return Html()
+        return tag("p", f"Missing: the {what} of {nodes_text(self.silent)} (no answer).", class_="notice")
 
 
 def nodes_text(nodes: Iterable[int]) -> str:
@@ -53,13 +49,9 @@ def members_of(node: Node) -> list[Member]:
 
 
 def reachable(node: Node) -> list[Member]:
-    """Return this node, and the other members that are responsive and run a version that has the console."""
+    """Return this node, and the other members that are responsive."""
     present = node.health.present()
-    return [
-        one
-        for one in members_of(node)
-        if one.node == node.node or (one.node in present and one.binary_version >= Since.CONSOLE)
-    ]
+    return [one for one in members_of(node) if one.node == node.node or one.node in present]
 
 
 async def ask_all(node: Node, subject: str, question: object, answer: type[T]) -> Answers[T]:
@@ -67,9 +59,4 @@ async def ask_all(node: Node, subject: str, question: object, answer: type[T]) -
     asked = [one.node for one in reachable(node)]
     answers = await gather([node.member_calls.ask(one, subject, question, answer) for one in asked])
     by_node = {one: told for one, told in zip(asked, answers, strict=True) if told is not None}
-    missing = [one for one in members_of(node) if one.node not in by_node]
-    return Answers(
-        by_node,
-        [one.node for one in missing if one.binary_version >= Since.CONSOLE],
-        [one.node for one in missing if one.binary_version < Since.CONSOLE],
-    )
+    return Answers(by_node, [one.node for one in members_of(node) if one.node not in by_node])

@@ -8,7 +8,6 @@ from hashlib import sha256
 from typing import Final, NamedTuple
 
 from txndb.cluster.node import Node
-from txndb.console import compat
 from txndb.console.catalog import CatalogReader, name_of
 from txndb.console.history import History, Period
 from txndb.console.markup import Html, share_bar, table, tag
@@ -17,7 +16,6 @@ from txndb.console.query import Query
 from txndb.console.units import counted, duration, utc
 from txndb.console.waterfall import SPANS_SHOWN, trace_drawing
 from txndb.primitives.ids import NodeId
-from txndb.releases.versions import Since
 from txndb.sql.catalog.activity import StatementKey
 from txndb.sql.explain.describe import PlanDescriber
 from txndb.sql.explain.formats import Style, plan_lines
@@ -47,9 +45,6 @@ _MINUTES: Final = "%Y-%m-%d %H:%M"
 _NOTE: Final = (
     "Statements are timed until their first rows. Work is the total time less the waits for locks. Ranges are the mean "
     "of those in which a statement committed writes. Open a statement to see its whole text and its plan."
-)
-_NOT_UPGRADED: Final = (
-    "Until the cluster is upgraded, this covers each node's uptime, and lock waits count as work."
 )
 
 
@@ -155,13 +150,9 @@ class StatementPages:
         self._history = history
         self._statements = node.sql.services.statements
         node.contention.on_wait_end = self._statements.count_lock_wait
-        node.member_calls.answer(compat.COUNTS, bool, self._on_counts)
         node.member_calls.answer(_WORKLOAD, tuple[Period, str], self._on_workload)
         node.member_calls.answer(_PLANS, list[StatementKey], self._on_plans)
         node.member_calls.answer(_TRACES, bool, self._on_traces)
-
-    async def _on_counts(self, _: bool) -> list[compat.Entry]:
-        return compat.entries_of(self._statements)
 
     async def _on_workload(self, question: tuple[Period, str]) -> _Report:
         workload = await self._history.read_workload(*question)
@@ -171,12 +162,6 @@ class StatementPages:
     async def _reports(self, query: Query) -> tuple[Answers[_Report], object]:
         """Ask all nodes for the chosen statements. Also return the controls that choose the time."""
         search = query.text("search")
-        if self._node.version_in_use < Since.STATEMENT_HISTORY:
-            old = await ask_all(self._node, compat.COUNTS, True, list[compat.Entry])
-            reports = {
-                node: _Report(*compat.workload_of(entries, search)) for node, entries in old.by_node.items()
-            }
-            return Answers(reports, old.silent, old.older), tag("span", _NOT_UPGRADED, class_="quiet")
         period, controls = _choose_period(query, self._node.env.time.wall_us())
         return await ask_all(self._node, _WORKLOAD, (period, search), _Report), controls
 

@@ -1,8 +1,7 @@
 """Forwards a cancel request to the node that has its session.
 
 A client sends the request on a new connection, which a load balancer, or the supervisor of `--processes`, may give to
-any node. The process id names the session's node, and only that node checks the secret. A node of an earlier release
-answers these calls only if it runs with `--processes`. Otherwise it refuses them, and the request has no effect.
+any node. The process id names the session's node, and only that node checks the secret.
 """
 
 from __future__ import annotations
@@ -11,7 +10,6 @@ from typing import Final
 
 from txndb.cluster.node import Node
 from txndb.pgwire.backend import secret_bytes
-from txndb.releases.versions import Since
 from txndb.server.pg.listener import PgServer
 from txndb.sql.session.shared.services import is_process_of
 
@@ -28,7 +26,7 @@ def forward_cancel_requests(node: Node, pg: PgServer) -> None:
                 continue
             if secret < 2**32:
                 await node.member_calls.ask(other, _CANCEL, (process_id, secret), bool)
-            elif node.version_in_use >= Since.LONG_CANCEL_KEYS:
+            else:
                 await node.member_calls.ask(other, _CANCEL_LONG, (process_id, secret_bytes(secret)), bool)
 
     async def on_cancel(key: tuple[int, int]) -> bool:

@@ -27,11 +27,10 @@ DDL on a session's temporary objects takes these steps only with its own node (D
 | `holder` | serves the requests of DDL to this node |
 | `users` | finds, wounds and waits for the transactions that use a lease |
 | `requests`, `announced` | request this node's metadata locks, and make its statements wait for those of all nodes |
-| `compat` | revokes whole leases, as DDL does in cluster version 1 |
 
 Invariants (`validate` checks 1, 3 and 7 to 9):
 1. A lease is usable only once its acquisition is known to have committed. It is not usable for objects that it was
-   ended for, or at all if its number was revoked (D3, D5).
+   ended for, or at all once the node has given it up (D3, D5).
 2. An object that a lease was ended for has no user left that could commit at or above `used_ts`: its users ended, were
    wounded, are snapshots at or below it, or have an unknown outcome and end by `used_ts` (D2, D4).
 3. An acquisition has the age of the oldest transaction that waits for it (D6).

@@ -14,7 +14,6 @@ from txndb.cluster.catalogleases.messages import (
     LeasesReturned,
     LockAnnouncement,
     LockUsers,
-    Revoke,
     encode_message,
 )
 from txndb.cluster.catalogleases.rows import LeaseRow
@@ -27,7 +26,7 @@ ASK_AGAIN_US: Final = 300_000
 """A request is repeated if it gets no reply for this long."""
 
 Reply = InUseReply | LeasesReturned | LockUsers
-MakeRequest = Callable[[int], ChangeNotice | Revoke | LockAnnouncement]
+MakeRequest = Callable[[int], ChangeNotice | LockAnnouncement]
 """Builds a request with the given id."""
 
 

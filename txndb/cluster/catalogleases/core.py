@@ -8,11 +8,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection
 from functools import partial
-from typing import Final
 
 import msgspec
 
-from txndb.cluster.catalogleases import compat
 from txndb.cluster.catalogleases.acquirer import Acquirer
 from txndb.cluster.catalogleases.announced import AnnouncedLocks
 from txndb.cluster.catalogleases.calls import HolderCalls
@@ -29,13 +27,12 @@ from txndb.cluster.catalogleases.messages import (
 from txndb.cluster.catalogleases.requests import LockRequests
 from txndb.cluster.catalogleases.revoker import Revoker
 from txndb.cluster.catalogleases.rows import lease_duration_us
-from txndb.cluster.catalogleases.shares import LatestUse, UserLease
-from txndb.cluster.catalogleases.table import NUMBER_MAX, LeaseTable
+from txndb.cluster.catalogleases.shares import HeldLease, LatestUse, UserLease
+from txndb.cluster.catalogleases.table import LeaseTable
 from txndb.cluster.catalogleases.users import Users
 from txndb.cluster.role import NodeRole
 from txndb.errors import InternalError, reasons
 from txndb.primitives.ids import NodeId, Timestamp, physical_us
-from txndb.releases.versions import Since
 from txndb.resources.limits import CATALOG_LEASE_GIVE_UP_S
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogLoader, DirectLeases, Wait
 from txndb.sql.catalog.snapshot import Catalog, write_set
@@ -43,9 +40,6 @@ from txndb.sql.catalog.store import load_catalog, read_version
 from txndb.sql.catalog.uses import Keys
 from txndb.txn.api import ReadView, Txn
 from txndb.txn.coordinator import Transaction
-
-OLDEST_AGE: Final[Age] = (Timestamp(0), b"")
-"""An age that wounds every transaction."""
 
 
 class NodeLeases:
@@ -129,8 +123,6 @@ class NodeLeases:
 
     async def catch_up(self, age: Age | None) -> None:
         """Wait until the node has a lease on the newest version, even if only private DDL has made that (D12)."""
-        if self._node.version_in_use < Since.PRIVATE_DDL:
-            return
         version = await read_version(self._node.snapshot())
         while self._table.current is None or self._table.current.catalog.version < version:
             await self._acquirer.wait(self._priority(age))
@@ -140,8 +132,8 @@ class NodeLeases:
 
         A no-wound transaction has no reason to wound the holder of the version row, unless DDL is waiting for it (Y6).
         """
-        if age is None or self._node.version_in_use < Since.METADATA_LOCKS:
-            return age
+        if age is None:
+            return None
         waits = [attempt.waits for attempt in self._node.transactions.values() if attempt.age == age]
         return None if any(own.no_wound and not own.blocked_ddl_ages for own in waits) else age
 
@@ -242,22 +234,19 @@ class NodeLeases:
         self._table.forget_expired(self._node.clock.earliest())
         now_us = self._node.clock.time.now_us()
         duration_us = lease_duration_us(self._node)
-        self._renew_overdue(now_us, duration_us)
         held = self._table.current
         if held is None:
             return
+        if physical_us(held.not_after) - now_us < duration_us // 4:
+            self._renew_overdue(held)
         is_in_use = bool(held.users) or now_us - held.used_us < duration_us
         ends_soon = physical_us(held.not_after) - now_us < duration_us // 2
         if (is_in_use and ends_soon) or held.ended:
             self._acquirer.start_in_background()
 
-    def _renew_overdue(self, now_us: int, duration_us: int) -> None:
+    def _renew_overdue(self, held: HeldLease) -> None:
         """Give an overdue renewal the age of the lease's oldest user, so that no younger DDL can block it (D6)."""
-        overdue = compat.revoked_leases_to_renew(self._table, before_us=now_us + duration_us // 2)
-        held = self._table.current
-        if held is not None and physical_us(held.not_after) - now_us < duration_us // 4:
-            overdue.append(held)
-        oldest = self._users.oldest_running(overdue, excluding=self._revoker.waiting)
+        oldest = self._users.oldest_running(held, excluding=self._revoker.waiting)
         if oldest is not None:
             self._acquirer.start_for(oldest)
 
@@ -274,7 +263,7 @@ class NodeLeases:
 
     async def _give_up(self) -> None:
         await self._acquirer.cancel()  # an acquisition would renew the lease for a full period
-        used_ts = await self._users.drain_leases(NUMBER_MAX, OLDEST_AGE, reason=reasons.LEASE_GIVEN_UP)
+        used_ts = await self._users.drain_leases()
         await self._acquirer.shorten_lease(used_ts)
 
     def validate(self) -> None:

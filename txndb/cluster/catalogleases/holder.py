@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from txndb.cluster.catalogleases import compat
 from txndb.cluster.catalogleases.acquirer import Acquirer
 from txndb.cluster.catalogleases.messages import (
     ChangeNotice,
     InUseReply,
     LeasesReturned,
-    Revoke,
     encode_message,
 )
 from txndb.cluster.catalogleases.users import Users
@@ -29,11 +27,11 @@ class Holder:
         self._in_progress: set[tuple[NodeId, int]] = set()
         """The (sender, request id) of each request being served, so that the sender's retransmissions are ignored."""
 
-    def on_request(self, sender: NodeId, message: ChangeNotice | Revoke) -> None:
+    def on_request(self, sender: NodeId, message: ChangeNotice) -> None:
         """Serve a request from a DDL on another node."""
         if message.incarnation != self._node.incarnation:
             return  # the previous process acquired this lease, so it has to expire (invariant 4)
-        if isinstance(message, ChangeNotice) and not message.last:
+        if not message.last:
             age = message.age_ts, message.age_id
             has_older = self._users.has_older(
                 frozenset(message.uses), age, takes_metadata_lock=message.takes_metadata_lock
@@ -43,13 +41,10 @@ class Holder:
             self._in_progress.add((sender, message.request))
             self._node.spawn(self._end_and_reply(sender, message), "return catalog lease")
 
-    async def _end_and_reply(self, sender: NodeId, message: ChangeNotice | Revoke) -> None:
+    async def _end_and_reply(self, sender: NodeId, message: ChangeNotice) -> None:
         try:
-            if isinstance(message, ChangeNotice):
-                age = (message.age_ts, message.age_id)
-                used_ts = await self.end_objects(message.number, frozenset(message.uses), age)
-            else:
-                used_ts = await compat.serve_revoke(self._users, message)
+            age = (message.age_ts, message.age_id)
+            used_ts = await self.end_objects(message.number, frozenset(message.uses), age)
             self._node.send_session(sender, encode_message(LeasesReturned(message.request, used_ts)))
         finally:
             self._in_progress.discard((sender, message.request))

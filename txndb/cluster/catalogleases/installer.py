@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from txndb.cluster.catalogleases import compat
 from txndb.cluster.catalogleases.rows import LeaseRow
 from txndb.cluster.catalogleases.shares import HeldLease
 from txndb.cluster.catalogleases.table import LeaseTable
@@ -49,7 +48,7 @@ class Installer:
         return None if self._newest is None else self._newest.catalog
 
     async def install(self, row: LeaseRow, version: int, at: Timestamp) -> None:
-        """Install a lease whose acquisition committed at `at`, unless it was revoked meanwhile (D5)."""
+        """Install a lease whose acquisition committed at `at`, unless the node has given up its leases (D5)."""
         if version > self._newest_leased.version:
             self._newest_leased = FirstLease(version, row.number)
         if self._reuse_existing_lease(row, version):
@@ -61,7 +60,7 @@ class Installer:
             await prepare_changed_keys(current.catalog, catalog)
         if self._newest is None or version > self._newest.catalog.version:
             self._newest = LoadedCatalog(catalog, at)
-        if self._table.was_revoked(row.number):
+        if self._table.is_revoked:
             return
         # Another acquisition may have finished meanwhile, and DDL must still find its lease's users (D2).
         if not self._reuse_existing_lease(row, version):
@@ -82,7 +81,7 @@ class Installer:
         table = self._table
         if row.number <= table.installed_number:
             return True  # the outcome of this acquisition was learned late
-        lease = table.current or compat.lease_to_reinstate(table, version)
+        lease = table.current
         if lease is None or lease.catalog.version != version:
             return False
         table.extend(lease, row)

@@ -43,18 +43,8 @@ class LeasesReturned(msgspec.Struct, frozen=True, array_like=True, tag=2):
     used_ts: Timestamp
 
 
-class Revoke(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """A request by a DDL of this age to revoke whole leases up to `number`. Only `compat` sends it."""
-
-    request: int
-    number: int
-    age_ts: Timestamp
-    age_id: bytes
-    incarnation: int
-
-
 class LockAnnouncement(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """The state of a transaction's metadata lock (Y5). Without keys, it releases the lock. Since cluster version 18."""
+    """The state of a transaction's metadata lock (Y5). Without keys, it releases the lock."""
 
     request: int
     """The id for a reply with `LockUsers`, or 0 if none is wanted."""
@@ -92,7 +82,8 @@ def keys_to_send(keys: frozenset[LookupKey]) -> list[LookupKey]:
     return sorted(keys, key=str) if len(keys) <= SORTED_KEYS_MAX else list(keys)
 
 
-Message = ChangeNotice | InUseReply | LeasesReturned | Revoke | LockAnnouncement | LockUsers
+# Earlier releases used the tag 1.
+Message = ChangeNotice | InUseReply | LeasesReturned | LockAnnouncement | LockUsers
 
 encode_message: Callable[[Message], bytes] = msgspec.msgpack.Encoder().encode
 decode_message: Callable[[bytes], Message] = msgspec.msgpack.Decoder(Message).decode

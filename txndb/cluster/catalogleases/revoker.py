@@ -6,7 +6,6 @@ import asyncio
 from functools import partial
 from typing import Final
 
-from txndb.cluster.catalogleases import compat
 from txndb.cluster.catalogleases.calls import ASK_AGAIN_US, HolderCalls, OlderUsers
 from txndb.cluster.catalogleases.holder import Holder
 from txndb.cluster.catalogleases.messages import ChangeNotice, keys_to_send
@@ -24,7 +23,6 @@ from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import SEQUENCES
 from txndb.errors import reasons
 from txndb.primitives.ids import NodeId, Timestamp, make_timestamp
-from txndb.releases.versions import Since
 from txndb.resources.limits import DEADLOCK_TIMEOUT_US
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogLoader
 from txndb.sql.catalog.readset import LookupKey
@@ -83,16 +81,17 @@ class Revoker:
     async def revoke(self, ddl: Transaction, lease: CatalogLease, lock_timeout_us: int = 0) -> None:
         """Ensure that no transaction uses the DDL's changed objects at or above its commit timestamp."""
         node = self._node
-        revocation = self._new_revocation(ddl, lease)
+        assert lease.changes is not None
+        kind = PrivateRevocation if lease.is_private else ObjectRevocation
+        revocation = kind(node, ddl, lease.changes, users=self._users, holder=self._holder, calls=self._calls)
         since_us = node.env.time.monotonic_us()
         has_lock = False
-        if node.version_in_use >= Since.METADATA_LOCKS and lease.changes is not None:
-            # While it holds the version row, a wait would stop all lease renewals (Y6). But a user for which it waits
-            # may need a sequence's counter, in a separate transaction that no deadlock probe links to that user.
-            await ddl.lock_writes(except_prefix=SEQUENCES)
-            if not lease.is_private:
-                await self.lock_metadata(ddl, lease.changes, lock_timeout_us, lease.changes)
-                has_lock = not ddl.waits.has_given_up
+        # While it holds the version row, a wait would stop all lease renewals (Y6). But a user for which it waits
+        # may need a sequence's counter, in a separate transaction that no deadlock probe links to that user.
+        await ddl.lock_writes(except_prefix=SEQUENCES)
+        if not lease.is_private:
+            await self.lock_metadata(ddl, lease.changes, lock_timeout_us, lease.changes)
+            has_lock = not ddl.waits.has_given_up
         self.waiting.add(ddl.age)
         # A younger DDL may hold the version row and wait for this one, which no probe finds (K9).
         ddl.waits.grace_us = min(ddl.waits.grace_us, DEADLOCK_TIMEOUT_US)
@@ -120,12 +119,6 @@ class Revoker:
             await check_ddl_may_wait(node, ddl, since_us)
         ddl.lift_lease_deadline(Timestamp(floor + 1))
 
-    def _new_revocation(self, ddl: Transaction, lease: CatalogLease) -> Revocation:
-        if self._node.version_in_use < Since.CATALOG_READ_SETS or lease.changes is None:
-            return compat.WholeLeaseRevocation(ddl, self._users, self._calls)
-        kind = PrivateRevocation if lease.is_private else ObjectRevocation
-        return kind(self._node, ddl, lease.changes, users=self._users, holder=self._holder, calls=self._calls)
-
     async def _check_read_set(self, ddl: Transaction, lease: CatalogLease, version: int) -> None:
         """Abort the DDL if another schema change has modified a catalog object that it read (D2, D9).
 
@@ -140,7 +133,7 @@ class Revoker:
         if lease.uses(changed_keys(lease.catalog, newest)):
             raise ddl.attempt.fail(reasons.CHANGED_AFTER_READ)
 
-    async def _end_lease(self, revocation: Revocation, holder: NodeId, row: LeaseRow) -> Timestamp:
+    async def _end_lease(self, revocation: ObjectRevocation, holder: NodeId, row: LeaseRow) -> Timestamp:
         """End one node's lease, and return the timestamp that the DDL must commit above: its last use or its expiry
         (D4).
         """
@@ -221,8 +214,7 @@ class ObjectRevocation:
 
     def log_changes(self, version: int) -> None:
         """Record the ids of the changed descriptors, so that other nodes read only those."""
-        if self._node.version_in_use >= Since.CATALOG_CHANGE_LOG:
-            log_changes(self._ddl, version, sorted(key for key in self._changes if isinstance(key, int)))
+        log_changes(self._ddl, version, sorted(key for key in self._changes if isinstance(key, int)))
 
     async def end_own_lease(self, row: LeaseRow) -> Timestamp:
         return await self._holder.end_objects(row.number, self._changes, self._ddl.age, local_ddl=self._ddl)
@@ -256,6 +248,3 @@ class PrivateRevocation(ObjectRevocation):
         return await self._holder.end_objects(
             row.number, self._changes, ddl.age, local_ddl=ddl, is_private=True
         )
-
-
-Revocation = ObjectRevocation | compat.WholeLeaseRevocation

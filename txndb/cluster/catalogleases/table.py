@@ -50,21 +50,21 @@ class LeaseTable:
         No new transaction starts on them, so a weak reference drops each when its last `UserLease` is gone. Each value
         holds the lease's read-write transactions.
         """
-        self.revoked: list[HeldLease] = []
+        self._revoked: list[HeldLease] = []
         """Leases that are revoked but not yet ended: transactions may still commit, or choose a snapshot timestamp,
         under them.
         """
         self.installed_number = 0
         """The number of the latest acquisition that came into use."""
-        self._revoked_up_to = 0
-        """The highest lease number that was revoked (D5)."""
+        self.is_revoked = False
+        """Whether the node has given up its leases, including one that is still being acquired (D5)."""
         self._object_ends: dict[LookupKey, ObjectEnd] = {}
         """The limits on the objects that DDL changes. They also apply to a lease that is still being acquired (D5)."""
 
     def leases(self, up_to: int = NUMBER_MAX) -> list[HeldLease]:
         """Return the leases up to this number that may still be in use."""
         current = [] if self.current is None else [self.current]
-        return [lease for lease in (*current, *self.revoked, *self._superseded) if lease.number <= up_to]
+        return [lease for lease in (*current, *self._revoked, *self._superseded) if lease.number <= up_to]
 
     # -- new and renewed leases ----------------------------------------------------------------------------
 
@@ -79,16 +79,11 @@ class LeaseTable:
             self._carry_over(previous, lease)
 
     def extend(self, lease: HeldLease, row: LeaseRow) -> None:
-        """Give a lease the number and expiry of its renewal and make it current, unless the renewal was revoked."""
-        if row.number <= self._revoked_up_to:
-            return
+        """Give the current lease the number and expiry of its renewal."""
         lease.number = row.number
         lease.not_after = row.expiry
-        self.current = lease
         self.installed_number = row.number
         self._apply_object_ends(lease)
-        if lease in self.revoked:
-            self.revoked.remove(lease)
 
     def _apply_object_ends(self, lease: HeldLease) -> None:
         """Restrict a newly installed lease for the objects that DDL has ended leases of its number for.
@@ -146,30 +141,18 @@ class LeaseTable:
 
     # -- ending whole leases -------------------------------------------------------------------------------
 
-    def revoke(self, number: int) -> None:
-        """Admit no new users to the leases up to `number`."""
-        self._revoked_up_to = max(self._revoked_up_to, number)
-        if self.current is not None and self.current.number <= self._revoked_up_to:
-            self.revoked.append(self.current)
-            self.current = None
-        for lease in [lease for lease in self._superseded if lease.number <= self._revoked_up_to]:
-            self.revoked.append(lease)
-            del self._superseded[lease]
+    def revoke(self) -> None:
+        """Admit no new users to any lease."""
+        self.is_revoked = True
+        self._revoked = self.leases()
+        self.current = None
+        self._superseded.clear()
 
-    def was_revoked(self, number: int) -> bool:
-        """Return whether a lease was revoked during its acquisition, so that it must never be used (D5)."""
-        return number <= self._revoked_up_to
-
-    def end_revoked(self, number: int, used_ts: Timestamp) -> None:
-        """End the revoked leases up to `number` at `used_ts` and forget them, once their last user has ended."""
-        self._cap_revoked(number, used_ts)
-        self.revoked = [lease for lease in self.revoked if lease.number > number]
-
-    def _cap_revoked(self, number: int, used_ts: Timestamp) -> None:
-        """Cap the returned leases, so that their users commit no later than the timestamp reported to the DDL (D4)."""
-        for lease in self.revoked:
-            if lease.number <= number:
-                lease.not_after = min(lease.not_after, used_ts)
+    def end_revoked(self, used_ts: Timestamp) -> None:
+        """End the revoked leases at `used_ts` and forget them, once their last user has ended (D4)."""
+        for lease in self._revoked:
+            lease.not_after = min(lease.not_after, used_ts)
+        self._revoked = []
 
     def validate(self) -> None:
         """Raise `InternalError` if the current lease was revoked, or still covers an object for which a DDL has ended
@@ -178,7 +161,7 @@ class LeaseTable:
         current = self.current
         if current is None:
             return
-        if current.number <= self._revoked_up_to:
+        if self.is_revoked:
             raise InternalError(
                 f"catalog leases, invariant 1: lease {current.number} is used after its revocation"
             )

@@ -25,6 +25,8 @@ from txndb.txn.attempt import Attempt
 from txndb.txn.coordinator import Transaction
 from txndb.txn.locks import yielding
 
+OLDEST_AGE: Final[Age] = (Timestamp(0), b"")
+"""An age that wounds every transaction."""
 USERS_POLL_S: Final = 0.002
 KEYS_PER_TURN = 20_000
 BLOCKED_DDL_MAX: Final = 64
@@ -83,9 +85,9 @@ class Users:
         attempts = {attempt.age: attempt for attempt in self._live_attempts()} if users else {}
         return [(user, attempts[user.age]) for user in users if user.age is not None and user.age in attempts]
 
-    def oldest_running(self, leases: list[HeldLease], *, excluding: Collection[Age]) -> Age | None:
-        """Return the age of the oldest user of these leases that has yet to send its commit."""
-        ages = [user.age for lease in leases for user in lease.users if user.age is not None]
+    def oldest_running(self, lease: HeldLease, *, excluding: Collection[Age]) -> Age | None:
+        """Return the age of the oldest user of a lease that has yet to send its commit."""
+        ages = [user.age for user in lease.users if user.age is not None]
         if not ages:
             return None
         running = {attempt.age for attempt in self._live_attempts() if not attempt.state.is_sealed}
@@ -122,30 +124,19 @@ class Users:
             self._table.end_objects(number, some, used_ts)
         return used_ts
 
-    async def drain_leases(
-        self,
-        number: int,
-        age: Age,
-        *,
-        local_ddl: Transaction | None = None,
-        reason: str = reasons.SCHEMA_CHANGED,
-    ) -> Timestamp:
-        """End the leases up to `number` entirely, as a stopping node does. Return a bound on their last use (D4)."""
+    async def drain_leases(self) -> Timestamp:
+        """End all leases entirely, for a stopping node. Return a bound on their last use (D4)."""
 
         def find_conflicts() -> dict[Age, Conflict]:
-            leases = [lease for lease in self._table.revoked if lease.number <= number]
-            return {
-                user.age: Conflict.WOUND if user.age > age else Conflict.WAIT
-                for user in self._unexpired_users(leases)
-                if user.age is not None
-            }
+            users = self._unexpired_users(self._table.leases())
+            return {user.age: Conflict.WOUND for user in users if user.age is not None}
 
-        for lease in self._table.leases(number):
-            lease.end_reason = reason
-        self._table.revoke(number)
-        await self._resolve_conflicts(find_conflicts, age, local_ddl, reason)
+        for lease in self._table.leases():
+            lease.end_reason = reasons.LEASE_GIVEN_UP
+        self._table.revoke()
+        await self._resolve_conflicts(find_conflicts, OLDEST_AGE, None, reasons.LEASE_GIVEN_UP)
         used_ts = self._latest_use.upper_bound()
-        self._table.end_revoked(number, used_ts)
+        self._table.end_revoked(used_ts)
         return used_ts
 
     async def _resolve_conflicts(

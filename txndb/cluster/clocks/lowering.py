@@ -33,7 +33,6 @@ from txndb.cluster.identity import Identity
 from txndb.cluster.wire.messages import Member
 from txndb.errors import TxndbError, UnavailableError, log_if_internal
 from txndb.primitives.ids import NodeId
-from txndb.releases.versions import Since
 
 METHOD: Final = "clock-bound-lowering"
 ATTEMPT_EVERY_US: Final = 3_000_000
@@ -137,7 +136,7 @@ class BoundLowering:
         now_us = node.env.time.monotonic_us()
         rank = sum(member.node <= node.node for member in node.all_members())
         is_due = now_us - self._attempted_us >= rank * min(ATTEMPT_EVERY_US, self._window_us)
-        if is_due and node.identity.version >= Since.FALLING_CLOCK_BOUND:
+        if is_due:
             self._attempted_us = now_us
             self._is_lowering = True
             node.spawn(self._try_to_lower(), "lower the clock bound")

@@ -12,7 +12,6 @@ from txndb.primitives.ids import RangeId, Timestamp, physical_us
 from txndb.raft.types import KIND_CONFIG
 from txndb.ranges.command import decode_command
 from txndb.ranges.state import HANDLERS, UNBOUNDED, RangeState
-from txndb.releases.versions import Since
 from txndb.storage.raftlog.log import RaftLog
 from txndb.storage.versioned import VersionedEngine
 
@@ -67,10 +66,5 @@ def smallest_offset_us(highest_us: int, wall_us: int, lease_us: int) -> int:
 
 
 def with_offset(identity: Identity, offset_us: int, wall_us: int) -> Identity:
-    """Return the identity with a new offset. Releases that would ignore the offset can no longer open the store."""
-    return msgspec.structs.replace(
-        identity,
-        time_offset_us=offset_us,
-        time_offset_changed_us=wall_us,
-        promised_version=max(identity.promised_version, Since.TIME_OFFSET),
-    )
+    """Return the identity with a new offset."""
+    return msgspec.structs.replace(identity, time_offset_us=offset_us, time_offset_changed_us=wall_us)

@@ -10,7 +10,6 @@ from txndb.cluster.environment import Environment
 from txndb.cluster.wire.messages import ClockQuery, ClockReply, Item
 from txndb.cluster.wire.routes import Routes
 from txndb.primitives.ids import NodeId
-from txndb.releases.versions import Since
 
 ROUND_TRIP_US_MAX: Final = 5_000
 """A later reply is ignored. It may have waited behind large frames, and a delay hides as much of a clock's error."""
@@ -22,10 +21,6 @@ class QueryingNode(Protocol):
     env: Environment
     incarnation: int
     routes: Routes
-
-    @property
-    def version_in_use(self) -> int:
-        """The cluster version."""
 
     def send(self, to: NodeId, item: Item) -> None:
         """Send an item to a peer."""
@@ -40,10 +35,9 @@ class ClockQueries:
         self._waiting: dict[tuple[NodeId, ClockQuery], asyncio.Future[bytes]] = {}
 
     def reaches(self, peer: NodeId) -> bool:
-        """Return whether a peer understands queries, and answers on its direct connection."""
+        """Return whether a peer answers on its direct connection."""
         routes = self._node.routes
-        is_direct = routes.is_answering(peer) and peer not in routes.relays
-        return is_direct and self._node.version_in_use >= Since.CLOCK_QUERIES
+        return routes.is_answering(peer) and peer not in routes.relays
 
     async def ask(self, peer: NodeId) -> bytes:
         """Return a peer's encoded clock reading. Raises `TimeoutError`."""

@@ -16,7 +16,6 @@ from msgspec.structs import replace
 
 from txndb.cluster.columnar.attempts import FORCED_TASKS
 from txndb.cluster.columnar.copies import CopyReport, NodeCopies
-from txndb.cluster.columnar.copy import Span
 from txndb.cluster.columnar.pieces import Layout, combined
 from txndb.cluster.columnar.reads import CurrentCopies, LocalReads
 from txndb.cluster.columnar.stages import Gateway, StagedRead
@@ -26,18 +25,14 @@ from txndb.cluster.role import NodeRole
 from txndb.errors import ColumnarError
 from txndb.memory.budget import SMALL_BYTES
 from txndb.primitives.ids import NodeId
-from txndb.releases.versions import Since
-from txndb.resources.limits import ANSWER_BYTES_MAX
 from txndb.sql.catalog.columnar import (
     ColumnarCopies,
     ColumnarRead,
-    ColumnarSql,
     Demand,
     Distribution,
     Spread,
     Stage,
     StageReport,
-    Summaries,
 )
 from txndb.sql.session.shared.services import SqlServices
 from txndb.txn.gather import gather
@@ -47,7 +42,6 @@ if TYPE_CHECKING:
 
 
 T = TypeVar("T")
-_FRAGMENT: Final = "columnar task"
 _REPORTS: Final = "columnar copies"
 _PROGRESS: Final = "columnar progress"
 STAGES_US: Final = 25_000
@@ -62,23 +56,6 @@ WORKERS_MAX: Final = 32
 @cache
 def is_installed() -> bool:
     return find_spec("duckdb") is not None and find_spec("pyarrow") is not None
-
-
-class Fragment(msgspec.Struct, frozen=True, array_like=True):
-    """A task from a gateway of a release before cluster version 16. Without `sql` it asks only for summaries."""
-
-    demand: Demand
-    spans: tuple[Span, ...] | None = None
-    """The spans of its one table, or None for all tables in full."""
-    sql: ColumnarSql | None = None
-    summaries: Summaries = {}
-
-
-class FragmentReply(msgspec.Struct, frozen=True, array_like=True):
-    node: int
-    error: str = ""
-    summaries: Summaries = {}
-    arrow: bytes = b""
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True):
@@ -99,7 +76,6 @@ class ClusterCopies(ColumnarCopies):
         self.local = LocalReads(node, self.copies)
         self.tasks = TaskRunner(node, services.budget, self.copies, self.local, self.obstacle)
         self._gateway = Gateway(node, self.copies.workers, self.local, self.result_bytes_max)
-        node.member_calls.answer(_FRAGMENT, Fragment, self._on_fragment)
         node.member_calls.answer(_PROGRESS, bool, self._on_progress)
         node.member_calls.answer(_REPORTS, bool, self._on_reports)
 
@@ -108,8 +84,6 @@ class ClusterCopies(ColumnarCopies):
             return "the extra txndb[columns] is not installed"
         if self.copies.is_stopping:
             return "the node is stopping"
-        if self.node.version_in_use < Since.COLUMNAR_COPIES:
-            return f"it needs cluster version {Since.COLUMNAR_COPIES}"
         if self.node.memory.working_bytes < WORKING_BYTES_MIN:
             return TOO_LITTLE_MEMORY
         return "" if self.node.limits.columnar_bytes else "the limit columnar_bytes is 0"
@@ -122,23 +96,25 @@ class ClusterCopies(ColumnarCopies):
     def _live_nodes(self) -> list[NodeId]:
         return sorted([self.node.node, *self.node.live_peers])
 
-    async def _ask_all(self, subject: str, answer: type[list[T]], since: int) -> list[T]:
-        nodes = self._live_nodes() if self.node.version_in_use >= since else [self.node.node]
+    async def _ask_all(self, subject: str, answer: type[list[T]]) -> list[T]:
         answers = await gather(
-            [self.node.member_calls.ask(member, subject, question=True, answer=answer) for member in nodes]
+            [
+                self.node.member_calls.ask(member, subject, question=True, answer=answer)
+                for member in self._live_nodes()
+            ]
         )
         return [item for items in answers for item in items or ()]
 
     async def reports(self) -> list[CopyReport]:
         """Return the copies of all nodes that answer."""
-        return await self._ask_all(_REPORTS, list[CopyReport], Since.COLUMNAR_COPIES)
+        return await self._ask_all(_REPORTS, list[CopyReport])
 
     async def _on_reports(self, _: bool) -> list[CopyReport]:
         return self.copies.reports()
 
     async def progress(self) -> list[Progress]:
         """Return the spread queries of all gateways that answer."""
-        return await self._ask_all(_PROGRESS, list[Progress], Since.QUERY_STAGES)
+        return await self._ask_all(_PROGRESS, list[Progress])
 
     async def _on_progress(self, _: bool) -> list[Progress]:
         now_us = self.node.env.time.monotonic_us()
@@ -149,14 +125,9 @@ class ClusterCopies(ColumnarCopies):
 
     async def open(self, demand: Demand, distribution: Distribution) -> ColumnarRead:
         is_local = all(self.local.replicas(*span) for table in demand.tables for span in table.spans)
-        has_stages = self.node.version_in_use >= Since.QUERY_STAGES
-        should_spread = has_stages and _should_spread(distribution, len(self._live_nodes()))
+        should_spread = _should_spread(distribution, len(self._live_nodes()))
         if is_local and not should_spread:
             return LocalRead(self, demand, await self.local.prepare(demand))
-        if not has_stages:
-            raise ColumnarError(
-                f"reading the copies of other nodes needs cluster version {Since.QUERY_STAGES}"
-            )
         layout = Layout(self.node)
         await layout.find(demand.tables)
         nodes = self._live_nodes()
@@ -187,20 +158,6 @@ class ClusterCopies(ColumnarCopies):
         await read.prepare()
         return read
 
-    async def _on_fragment(self, fragment: Fragment) -> FragmentReply:
-        demand = fragment.demand
-        try:
-            if obstacle := self.obstacle():
-                raise ColumnarError(obstacle)
-            spans = {demand.tables[0].name: list(fragment.spans)} if fragment.spans else None
-            current = await self.local.prepare(demand, spans)
-            if fragment.sql is None:
-                return FragmentReply(self.node.node, summaries=current.summaries)
-            result = await self.local.run(demand, current, fragment.sql, fragment.summaries, ANSWER_BYTES_MAX)
-            return FragmentReply(self.node.node, arrow=self.copies.workers.arrow.to_bytes(result))
-        except ColumnarError as error:
-            return FragmentReply(self.node.node, error.message)
-
 
 def _should_spread(distribution: Distribution, node_count: int) -> bool:
     """Whether to spread a query that one node could run."""
@@ -226,4 +183,4 @@ class LocalRead:
     async def run(self, stages: Sequence[Stage]) -> pa.Table:
         (stage,) = stages
         cluster = self._cluster
-        return await cluster.local.run(self._demand, self._current, stage.sql, {}, cluster.result_bytes_max)
+        return await cluster.local.run(self._demand, self._current, stage.sql, cluster.result_bytes_max)

@@ -138,11 +138,9 @@ class LocalReads:
         current.check()
         return current
 
-    async def run(
-        self, demand: Demand, current: CurrentCopies, sql: ColumnarSql, summaries: Summaries, bytes_max: int
-    ) -> pa.Table:
+    async def run(self, demand: Demand, current: CurrentCopies, sql: ColumnarSql, bytes_max: int) -> pa.Table:
         """Run a query on prepared copies, and return an Arrow table."""
-        statement = current.statement(sql, demand.tables, current.spans, summaries)
+        statement = current.statement(sql, demand.tables, current.spans, {})
         with self.using_duckdb():
             result = await self._copies.workers.query(
                 statement, sql.string_bytes, bytes_max, patience_s(demand)

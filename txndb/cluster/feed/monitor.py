@@ -9,7 +9,6 @@ from txndb.cluster.feed.slot_monitor import SlotMonitor
 from txndb.cluster.feed.subscription_monitor import SubscriptionMonitor
 from txndb.cluster.role import NodeRole
 from txndb.errors import OutcomeUnknownError, UnavailableError
-from txndb.releases.versions import Since
 from txndb.sql.session.shared.services import SqlServices
 
 CHECK_INTERVAL_US: Final = 10_000_000
@@ -31,7 +30,7 @@ class ReplicationMonitor:
     def on_time(self) -> None:
         node = self._node
         is_due = node.env.time.monotonic_us() >= self._next_check_us
-        if is_due and not self._is_checking and node.version_in_use >= Since.LOGICAL_REPLICATION:
+        if is_due and not self._is_checking:
             self._is_checking = True
             node.spawn(self._check(), "logical replication")
 

@@ -17,7 +17,6 @@ from txndb.cluster.feed.quiet_streams import QuietStreams
 from txndb.cluster.feed.reading import WindowReader
 from txndb.cluster.role import NodeRole
 from txndb.primitives.ids import Timestamp, physical_us
-from txndb.releases.versions import Since
 from txndb.sql.replication.feed import IdleSpan, Window
 from txndb.sql.replication.positions import end_of
 from txndb.storage.changes import Change
@@ -32,8 +31,8 @@ _SUBJECT: Final = "idle ranges"
 class RoundRequest(msgspec.Struct, frozen=True, array_like=True):
     """Asks a node to name its idle ranges that overlap `span`."""
 
-    to_watch: list[Span]
-    """Releases before 0.22 remember recent changes only for the indexes that are named here."""
+    unused: list[Span]
+    """Always empty. It keeps the positions of the other fields."""
     span: Span = (b"", b"")
     since: Timestamp = Timestamp(0)
     at: Timestamp = Timestamp(0)
@@ -90,8 +89,7 @@ class ClusterFeed:
             return Window(Timestamp(0))
         if not spans:
             return Window(at)
-        to_watch = spans if self._node.version_in_use < Since.EXTENTS else []
-        request = RoundRequest(to_watch, (spans[0][0], spans[-1][1]), since, at)
+        request = RoundRequest([], (spans[0][0], spans[-1][1]), since, at)
         return Window(at, await self._ask_all(request))
 
     async def _ask_all(self, request: RoundRequest) -> list[IdleSpan]:

@@ -36,7 +36,6 @@ from txndb.ranges import api
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import DecisionRecord, PreparedAttempt
-from txndb.releases.versions import Since
 from txndb.resources.limits import LEASES_HANDOVER_US
 from txndb.resources.pacer import Pacer
 from txndb.txn import recovery
@@ -111,15 +110,13 @@ class BackgroundTasks:
         self._node.loop_watch.on_tick()
         self._clock_keeper.on_tick()
         store.disk.on_tick()
-        store.resources.for_catalog = self._node.version_in_use >= Since.DISK_RESERVE
         store.capacity.charge_moved_rows()
         if store.capacity.is_check_due:
             self._start_disk_check()
         store.capacity.check_engine(TICK_S)
-        store.resources.support.is_enabled = self._node.version_in_use >= Since.NODE_HEARTBEATS
         store.tick()
         self._node.routes.on_tick()
-        self._node.calls.sweep(self._node.version_in_use)
+        self._node.calls.sweep()
         if store.flush_loop.flush_count == self._flush_count:  # under load, each flush attests the one before
             store.flush_loop.attest_when_idle()
         self._flush_count = store.flush_loop.flush_count
@@ -133,10 +130,10 @@ class BackgroundTasks:
         self._placement.on_tick()
 
     def _migrate_engine(self) -> None:
-        """Move some live rows out of the history, once no older release can open the store."""
+        """Move some live rows out of the history."""
         node = self._node
         capacity = node.store.capacity
-        if node.identity.version >= Since.LIVE_ROWS and capacity.has_room and not capacity.is_stalled:
+        if capacity.has_room and not capacity.is_stalled:
             try:
                 with self._migration_pacer.step():
                     node.engine.migrate(node.options.migration_step_keys)
@@ -174,21 +171,14 @@ class BackgroundTasks:
                     self._ask_gateways(replica, leaseholder, now_us, late=late)
                 if leaseholder.state.decisions:
                     self._finish_decisions(replica, now_us)
-                if (
-                    not leaseholder.state.lock_epochs.current
-                    and self._node.version_in_use >= Since.LOCK_RECLAIM
-                ):
+                if not leaseholder.state.lock_epochs.current:
                     leaseholder.start_lock_epochs()
                     self._node.store.process_outputs(replica)
                 self._close_timestamp(replica, leaseholder)
         self._placement.run_queues(leaders)
 
     def _close_timestamp(self, replica: Replica, leaseholder: Leaseholder) -> None:
-        if (
-            leaseholder.closed_timestamps.should_advance()
-            and self._node.version_in_use >= Since.FOLLOWER_READS
-            and self._node.store.capacity.has_room
-        ):
+        if leaseholder.closed_timestamps.should_advance() and self._node.store.capacity.has_room:
             with suppress(UnavailableError):
                 leaseholder.closed_timestamps.advance()
             self._node.store.process_outputs(replica)

@@ -16,7 +16,6 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import Final
 
-from txndb.cluster import compat
 from txndb.cluster.catalogleases.rows import lease_duration_us
 from txndb.cluster.clocks import offset, problems, watch
 from txndb.cluster.clocks.lowering import BoundLowering
@@ -28,7 +27,6 @@ from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Member
 from txndb.primitives.ids import TIMESTAMP_MAX, NodeId, physical_us
 from txndb.ranges.state import RangeState
-from txndb.releases.versions import Since
 
 CATCH_UP_US: Final = 1_000_000
 """A node serves while its clock is at most this far below its floor. Its statements then wait for the rest (T2)."""
@@ -155,8 +153,6 @@ class ClockKeeper:
         """Give a cluster of one process the smallest offset that passes every timestamp it has used (rule T9)."""
         node = self._node
         time = node.clock.time
-        if node.version.binary_version < Since.TIME_OFFSET:
-            return
         if not time.offset_us and self._gap_us() < offset.WAITED_OUT_US:
             return
         wall_us = node.env.time.wall_us()
@@ -211,9 +207,7 @@ class ClockKeeper:
         self.lowering.on_time()
         self._warnings.check()
         if not self._comparing:
-            polls_all = compat.polls_all_members(node.version_in_use)
-            sample = None if polls_all else self._placement.store_pool.doubtful()
-            node.spawn(self._compare(sample), "clock watch")
+            node.spawn(self._compare(self._placement.store_pool.doubtful()), "clock watch")
 
     async def _compare(self, sample: Collection[NodeId] | None = None) -> None:
         """Compare this node's clock with the other members', asking only `sample` unless one of them disagrees."""
@@ -261,8 +255,6 @@ class ClockKeeper:
         return problems.describe_future(self._gap_us(), self._remedy_for_future())
 
     def _remedy_for_future(self) -> str:
-        if not self._others():
-            return "start the node without --hold-version"
         stored_us = max((physical_us(offset.highest_applied(state)) for state in self._states()), default=0)
         is_stored = stored_us - self._node.clock.time.unconfirmed_us() >= offset.WAITED_OUT_US
         if is_stored or not self._has_run or self._shared_host() is not None:

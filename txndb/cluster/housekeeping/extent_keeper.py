@@ -6,7 +6,6 @@ from typing import Final
 
 from txndb.cluster.role import NodeRole
 from txndb.memory.budget import MemoryKind
-from txndb.releases.versions import Since
 from txndb.storage import extents
 from txndb.storage.engine import WriteBatch
 
@@ -37,7 +36,7 @@ class ExtentKeeper:
         node = self._node
         extent_map = node.engine.extents
         self._reservation.resize(extent_map.listed_bytes)
-        if not extent_map.is_stored and node.identity.version >= Since.EXTENTS:
+        if not extent_map.is_stored:
             extent_map.begin_storing()
         capacity = node.store.capacity
         if extent_map.is_stored and extent_map.unsaved and capacity.has_room and not capacity.is_stalled:

@@ -27,7 +27,6 @@ from typing import Final
 
 import msgspec
 
-from txndb.cluster import compat
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import data_span, decode_data_key
 from txndb.errors import TxndbError, best_effort, log_if_internal
@@ -38,7 +37,6 @@ from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import HANDLERS, Effect, Verdict
-from txndb.releases.versions import Since
 from txndb.resources.limits import OUTCOME_TTLS_MAX
 from txndb.sql.backup.protected_timestamps import (
     ProtectedTimestamp,
@@ -177,11 +175,7 @@ class GarbageCollector:
         try:
             async with asyncio.timeout(METADATA_TIMEOUT_S):
                 self._slot_protections = await self._node.sql.slot_protections()
-                return (
-                    await read_protected_timestamps(self._node)
-                    if self._node.version_in_use >= Since.BACKUPS
-                    else []
-                )
+                return await read_protected_timestamps(self._node)
         except (TxndbError, TimeoutError) as error:
             log_if_internal(error)
             return None
@@ -207,9 +201,7 @@ class GarbageCollector:
         before = make_timestamp(max(0, node.clock.time.now_us() - node.limits.versions_us))
         try:
             async with asyncio.timeout(METADATA_TIMEOUT_S):
-                return (
-                    await read_retired(node, before) if node.version_in_use >= Since.RANGE_DELETIONS else []
-                )
+                return await read_retired(node, before)
         except (TxndbError, TimeoutError) as error:
             log_if_internal(error)
             return []
@@ -249,11 +241,9 @@ class GarbageCollector:
         """
         limits = self._node.limits
         now_us = min(now_us, self._protected_timestamps_read_us)
-        ttl_threshold, backup_threshold = (
-            make_timestamp(max(0, now_us - us)) for us in (limits.versions_us, limits.backup_hold_us)
-        )
         if self._protected_timestamps is None:
-            return min(ttl_threshold, compat.protection_expiry(self._node.version_in_use, backup_threshold))
+            return Timestamp(0)
+        ttl_threshold = make_timestamp(max(0, now_us - limits.versions_us))
         in_force = (
             protected
             for protected in self._protected_timestamps
@@ -325,14 +315,11 @@ class GarbageCollector:
         generation = holder.state.descriptor.generation
         has_room = store.capacity.has_room and not store.resources.full_peers
         is_small = sum(map(len, garbage.versions)) <= NAMED_BYTES_MAX
-        if has_room and is_small and self._node.version_in_use >= Since.EXTENTS:
+        if has_room and is_small:
             removal = RemoveVersionsCommand(holder.term, generation, garbage.versions, garbage.size_bytes)
             return await self._apply(replica, removal) is not None
         start, _ = decode_data_key(min(garbage.versions))
         last, _ = decode_data_key(max(garbage.versions))
-        bytes_max = (
-            extent_garbage.EXAMINED_BYTES_MAX if self._node.version_in_use >= Since.GC_BYTE_LIMIT else 0
-        )
         command = GcCommand(
             holder.term,
             generation,
@@ -341,7 +328,7 @@ class GarbageCollector:
             last + b"\0",
             ROWS_MAX,
             extent_garbage.EXAMINED_MAX,
-            bytes_max,
+            extent_garbage.EXAMINED_BYTES_MAX,
         )
         return await self._apply_to_the_end(replica, command)
 

@@ -22,8 +22,6 @@ import asyncio
 from itertools import accumulate
 from typing import Final
 
-from txndb.cluster import compat
-from txndb.cluster.housekeeping.compat import VoterAdder
 from txndb.cluster.members.membership import NEXT_RANGE_KEY, take_number
 from txndb.cluster.replicas.store import Slot
 from txndb.cluster.role import NodeRole
@@ -33,7 +31,6 @@ from txndb.primitives.ids import RangeId
 from txndb.ranges import api
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import RangeState
-from txndb.releases.versions import Since
 from txndb.resources.limits import RANGE_BYTES_SPLIT
 from txndb.resources.pacer import Pacer
 from txndb.storage import extent_sizes, extents
@@ -65,15 +62,13 @@ class SplitQueue:
         self._urgent_pacer = Pacer(node.env.time, URGENT_SHARE)
         self._unhurried_pacer = Pacer(node.env.time)
         self._separating = asyncio.Lock()
-        self._voter_adder = VoterAdder(node)
 
     def turn(self) -> None:
-        """Start measuring the ranges that have grown. In an old cluster, also add a missing replica."""
+        """Start measuring the ranges that have grown."""
         for is_urgent in (True, False):
             if is_urgent not in self._running_urgencies and self._due(is_urgent=is_urgent):
                 self._running_urgencies.add(is_urgent)
                 self._node.spawn(self._measure_all(is_urgent=is_urgent), "sizes")
-        self._voter_adder.add_next_voter()
 
     async def _measure_all(self, *, is_urgent: bool) -> None:
         try:
@@ -167,8 +162,7 @@ class SplitQueue:
         if not await self._scan(state, extent_bytes):
             return
         parts = self._node.engine.extents.within(*state.spans()[-1])
-        discount = compat.limit_split_discount(self._node.version_in_use, OLD_VERSION_DISCOUNT)
-        weights = [_weight(part.summary, discount) for part in parts]
+        weights = [_weight(part.summary) for part in parts]
         size = sum(part.summary.size_bytes for part in parts)
         if sum(weights) > bytes_max and replica.is_serving:
             cut = self._split_key(state, parts, weights)
@@ -226,7 +220,7 @@ class SplitQueue:
                 return
         right_id = await self._new_range_id()
         while True:
-            request = api.SplitAt(cut, right_id, mergeable and node.version_in_use >= Since.PLACEMENT)
+            request = api.SplitAt(cut, right_id, mergeable)
             response = await node.sender.send(cut, request, deadline_us)
             if isinstance(response, api.Ok):
                 return
@@ -245,6 +239,6 @@ def _mixes_system_data_and_tables(state: RangeState) -> bool:
     return state.descriptor.start < TABLES < state.descriptor.end
 
 
-def _weight(summary: Summary, discount: int) -> int:
+def _weight(summary: Summary) -> int:
     old_bytes = min(summary.old_bytes, summary.size_bytes)
-    return summary.size_bytes - old_bytes + old_bytes // discount
+    return summary.size_bytes - old_bytes + old_bytes // OLD_VERSION_DISCOUNT

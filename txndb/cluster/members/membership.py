@@ -127,8 +127,7 @@ class Membership:
     def learn_sql_address(self, sender: NodeId, members: list[Member]) -> None:
         """Take a peer's SQL address from the member list that it has sent itself.
 
-        `merge` cannot do this, because a node chooses its SQL port only after it has announced its incarnation. And a
-        member of an older release passes on the port of the previous incarnation.
+        `merge` cannot do this, because a node chooses its SQL port only after it has announced its incarnation.
         """
         known = self.members.get(sender)
         for member in members:

@@ -8,17 +8,17 @@ from typing import Any
 from msgspec.structs import replace
 
 from txndb.cluster.follower_reads import FollowerReads
-from txndb.cluster.placement.keeper import ROW_KEY, decode_policy, must_be_upgraded
+from txndb.cluster.placement.keeper import ROW_KEY, decode_policy
 from txndb.cluster.placement.placement import Placement
 from txndb.cluster.placement.tables import shape_of
 from txndb.cluster.placement.values import SETTINGS, ZONE_OPTIONS, kind_of, read_value
 from txndb.cluster.policy import (
+    DEFAULT_ZONE,
     ClusterSettings,
     LocalityConstraints,
     Policy,
     TableZone,
     Zone,
-    default_zone,
     meets,
 )
 from txndb.cluster.role import NodeRole
@@ -59,10 +59,11 @@ class Control:
     async def configure_zone(self, table_id: int, options: Mapping[str, str | None]) -> str:
         options = options or dict.fromkeys(ZONE_OPTIONS)
         values: dict[str, Any] = {}
-        initial = default_zone(self._node.version_in_use)
         for name, text in options.items():
             kind_of(ZONE_OPTIONS, name)
-            values[name] = getattr(initial, name) if text is None else read_value(ZONE_OPTIONS, name, text)
+            values[name] = (
+                getattr(DEFAULT_ZONE, name) if text is None else read_value(ZONE_OPTIONS, name, text)
+            )
         self._check_satisfiable(Zone(**values))
 
         def change(policy: Policy) -> Policy:
@@ -116,7 +117,7 @@ class Control:
         self, txn: Txn, row: bytes | None, ids: Mapping[int, int], *, skips_unmatched: bool
     ) -> None:
         saved = Policy() if row is None else decode_policy(row)
-        default = default_zone(self._node.version_in_use) if row is None else saved.default
+        default = DEFAULT_ZONE if row is None else saved.default
         zones = _moved_zones(saved, ids)
         if skips_unmatched:
             default = self._without_unmatched(default)
@@ -169,7 +170,6 @@ class Control:
         return shapes
 
     async def unsplit(self, keys: Sequence[bytes]) -> None:
-        must_be_upgraded(self._node)
         sender = self._node.sender
         for key in keys:
             deadline_us = sender.deadline_us()

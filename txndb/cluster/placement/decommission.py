@@ -22,7 +22,6 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import NodeId
 from txndb.ranges.descriptor import node_of
-from txndb.releases.versions import Since
 from txndb.sql.catalog.store import descriptor_key
 
 STOPPING_US: Final = 60_000_000
@@ -187,8 +186,7 @@ class Decommissioner:
         now_us = node.env.time.monotonic_us()
         stopping_us = now_us - self._stopping_since_us.setdefault(node_id, now_us)
         # Most nodes have stopped by half of the limit, and the other half leaves time to repeat a lost call.
-        should_ask = stopping_us > STOPPING_US // 2 and node_id not in self._connection_waits_us
-        if should_ask and node.version_in_use >= Since.PLANNED_STOPS:
+        if stopping_us > STOPPING_US // 2 and node_id not in self._connection_waits_us:
             wait_us = await node.member_calls.ask(node_id, _CONNECTION_WAIT, True, int)
             if wait_us is not None:
                 self._connection_waits_us[node_id] = wait_us

@@ -13,7 +13,6 @@ from txndb.encoding.keys import KEY_MAX, KEY_MIN
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId, Timestamp
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.replica import Replica
-from txndb.releases.versions import Since
 from txndb.txn.gather import gather
 from txndb.txn.routing import RangeCache
 
@@ -93,7 +92,7 @@ def report_replica(replica: Replica) -> ReplicaReport:
 
 async def collect_inventories(node: NodeRole, spans: Sequence[tuple[bytes, bytes]] = ()) -> list[Inventory]:
     """Return the inventories of the members that answer. They may leave out the replicas outside `spans`."""
-    question = spans if spans and node.version_in_use >= Since.PARTIAL_INVENTORIES else True
+    question = spans or True
     members = [node.node, *(peer for peer in node.live_peers if peer not in node.store.resources.absent)]
     answers = await gather(
         [

@@ -15,13 +15,10 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.cluster.members.membership import change_row
-from txndb.cluster.policy import DecommissionStage, Policy, default_zone
+from txndb.cluster.policy import DEFAULT_ZONE, DecommissionStage, Policy
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import POLICY, store_key
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import TIMESTAMP_MAX, NodeId, Timestamp
-from txndb.releases.versions import Since
 from txndb.storage import mvcc
 from txndb.storage.engine import WriteBatch
 from txndb.storage.versioned import VersionedEngine
@@ -40,10 +37,9 @@ def stored_policy(engine: VersionedEngine) -> Policy | None:
     return None if value is None else decode_policy(value)
 
 
-def add_first_policy(batch: WriteBatch, policy: Policy, cluster_version: int, at: Timestamp) -> None:
+def add_first_policy(batch: WriteBatch, policy: Policy, at: Timestamp) -> None:
     """Add the policy row of a new cluster to its first batch, if an absent row would mean something else."""
-    range_max_bytes = default_zone(cluster_version).range_max_bytes
-    first = replace(policy, default=replace(policy.default, range_max_bytes=range_max_bytes))
+    first = replace(policy, default=replace(policy.default, range_max_bytes=DEFAULT_ZONE.range_max_bytes))
     if first != policy:
         mvcc.put(batch, ROW_KEY, at, encode_policy(replace(first, version=policy.version + 1)))
 
@@ -105,7 +101,6 @@ class PolicyKeeper:
         """Apply `change` to the stored policy, in a transaction of its own. It may raise, and may be called several
         times.
         """
-        must_be_upgraded(self._node)
         changed = self.policy
 
         def next_row(row: bytes | None) -> bytes | None:
@@ -130,13 +125,3 @@ class PolicyKeeper:
             return changed, None
         changed = replace(changed, version=before.version + 1)
         return changed, encode_policy(changed)
-
-
-def must_be_upgraded(node: NodeRole) -> None:
-    """Raise 55000 if the cluster may have members of releases without placement."""
-    if node.version_in_use < Since.PLACEMENT:
-        raise sql_error(
-            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
-            "this operation needs cluster version 3",
-            hint="Finish the upgrade of all nodes first.",
-        )

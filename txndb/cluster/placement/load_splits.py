@@ -13,7 +13,6 @@ from txndb.encoding.keys import TABLES
 from txndb.primitives.ids import RangeId
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
-from txndb.releases.versions import Since
 
 SAMPLING_S = 10.0
 """A range must stay busy this long to be split."""
@@ -91,7 +90,7 @@ class LoadSplitter:
         count = 2 if meter.load > load_max else 1
         # The work of one gateway's clients is bound to that node, and more ranges would add to it.
         has_one_gateway = meter.demand.main_gateway is not None
-        if lease_us < SPLIT_US_MIN or has_one_gateway or node.version_in_use < Since.PROCESSOR_TIME:
+        if lease_us < SPLIT_US_MIN or has_one_gateway:
             return count
         share_us = max(1, levels_of(self._store_pool.views())[0].mean_us)
         if lease_us <= share_us:

@@ -1,4 +1,4 @@
-"""Composes and schedules the parts of placement on one node. None of them runs before cluster version 3."""
+"""Composes and schedules the parts of placement on one node."""
 
 from __future__ import annotations
 
@@ -31,7 +31,6 @@ from txndb.cluster.wire.messages import PolicyNews, Report
 from txndb.primitives.ids import NodeId
 from txndb.ranges.descriptor import node_of
 from txndb.ranges.replica import Replica
-from txndb.releases.versions import Since
 
 MEMBERS_PER_SKIPPED_ROUND: Final = 10
 REPORTS_PER_TURN: Final = 1_000
@@ -60,9 +59,9 @@ class Placement:
         self._rounds_skipped = 0
         node.member_calls.answer(SUBJECT, InventoryQuestion, self._inventory)
 
-    def _is_enabled(self) -> bool:
+    def _is_member(self) -> bool:
         node = self._node
-        return node.version_in_use >= Since.PLACEMENT and len(node.all_members()) > len(node.other_members())
+        return len(node.all_members()) > len(node.other_members())
 
     def on_news(self) -> None:
         """Schedule placement decisions for the next tick instead of the next second, because the cluster
@@ -83,7 +82,7 @@ class Placement:
     def on_tick(self) -> None:
         """Advance replica changes, and send reports and look for new changes when due. Called many times a second."""
         self._survey_due |= self._fitness.on_tick()
-        should_survey = (self.replicate_queue.advance() or self._survey_due) and self._is_enabled()
+        should_survey = (self.replicate_queue.advance() or self._survey_due) and self._is_member()
         if should_survey:
             self._survey_due = False
             self.store_pool.count()
@@ -96,7 +95,7 @@ class Placement:
     def on_time(self) -> None:
         """Expire a partial snapshot, refresh the policy and detect silent members. Called about once a second."""
         self.receiver.on_time()
-        if self._is_enabled():
+        if self._is_member():
             self._probe_due = True
             self.keeper.on_time()
             for silent in self.store_pool.on_time():
@@ -107,7 +106,7 @@ class Placement:
 
         It is called after `on_time`, with the leaders that are due for a visit.
         """
-        if not self._is_enabled():
+        if not self._is_member():
             self.store_pool.count()
             return
         self.replica_gc.on_time()

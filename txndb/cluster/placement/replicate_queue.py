@@ -36,9 +36,8 @@ from txndb.cluster.wire.messages import Descriptors, Member
 from txndb.errors import UnavailableError
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.raft.types import NEVER_US, Config
-from txndb.ranges.descriptor import RangeDescriptor, make_replica_id, node_of, sequence_max
+from txndb.ranges.descriptor import SEQUENCE_MAX, RangeDescriptor, make_replica_id, node_of
 from txndb.ranges.replica import Replica
-from txndb.releases.versions import Since
 
 CHANGES_MAX: Final = 2
 """The limit on concurrent changes. With two, a slow change does not delay a repair. At most one is for balance."""
@@ -131,9 +130,7 @@ class ReplicateQueue:
                 continue
             nodes = descriptor.nodes()
             range_bytes = _rounded_size(replica)
-            ids_are_short = (
-                sequence_max(self._node.version_in_use) - descriptor.next_sequence < SEQUENCES_SPARED
-            )
+            ids_are_short = SEQUENCE_MAX - descriptor.next_sequence < SEQUENCES_SPARED
             load = load_of(replica, levels, now_us)
             situation = (nodes, self._node.policy.zone_at(descriptor.start), range_bytes, ids_are_short, load)
             if situation not in choices:
@@ -174,16 +171,14 @@ class ReplicateQueue:
     def _has_settled(self, replica: Replica) -> bool:
         """Return whether a range has had its lease and its replicas for long enough to move for load."""
         holder = replica.leaseholder
-        if holder is None or self._node.version_in_use < Since.PROCESSOR_TIME:
+        if holder is None:
             return False
         if replica.range_id in self.changing:
             return (
                 True  # The change that is being checked once more has used an id, which must not call it off.
             )
         copy_us = holder.state.size_bytes * 1_000_000 // self._node.policy.settings.snapshot_rate
-        used_ids = holder.state.descriptor.next_sequence
-        if self._node.version_in_use >= Since.LONG_REPLICA_IDS:
-            used_ids = min(used_ids, SETTLING_IDS_MAX)
+        used_ids = min(holder.state.descriptor.next_sequence, SETTLING_IDS_MAX)
         wait_us = max(
             SETTLED_US,
             SETTLING_COPIES * copy_us,
@@ -204,7 +199,7 @@ class ReplicateQueue:
         holder = replica.leaseholder
         if holder is None or not replica.raft.is_settled() or len(self.changing) >= CHANGES_MAX:
             return False
-        sequences_left = sequence_max(self._node.version_in_use) - holder.state.descriptor.next_sequence
+        sequences_left = SEQUENCE_MAX - holder.state.descriptor.next_sequence
         if change.reason < Reason.MERGE:
             return sequences_left >= 0 or not change.add
         if (

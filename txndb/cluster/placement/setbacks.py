@@ -1,4 +1,4 @@
-"""Remembers the nodes that have wasted replica ids, of which a range has only 4,095 before cluster version 19.
+"""Remembers the nodes that have wasted replica ids, of which a range has a limited number.
 
 A learner that is dropped wastes an id, and so does a voter that has to be replaced. Two pauses keep a node from causing
 that again and again:

@@ -14,7 +14,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.cluster import compat
 from txndb.cluster.machines import machine_of_member
 from txndb.cluster.members.failure_detector import FailureDetector
 from txndb.cluster.placement.allocator import NodeView
@@ -29,7 +28,6 @@ from txndb.primitives.ids import NodeId, RangeId
 from txndb.raft.quorum import majority_value
 from txndb.ranges.descriptor import node_of
 from txndb.ranges.replica import Replica
-from txndb.releases.versions import Since
 
 AWAY_US: Final = 3_500_000
 TURN_US_MAX: Final = 1_500_000
@@ -123,12 +121,9 @@ class StorePool:
             self._recovered_us = now_us + RECOVERY_US
         others = node.other_members()
         detector = self.detector
-        if compat.polls_all_members(node.version_in_use):
-            extra_probes = list(others)
-        else:
-            extra_probes = [
-                member for member in others if member not in node.live_peers or member not in self.reports
-            ]
+        extra_probes = [
+            member for member in others if member not in node.live_peers or member not in self.reports
+        ]
         detector.next_round(others, extra_probes, elapsed_us)
         self._probes_all = len(detector.probed) == len(others)
         self.has_changed |= bool(detector.suspects or self.stalled_since_us)
@@ -160,17 +155,19 @@ class StorePool:
         if (totals.replicas, totals.leases) != (self._counted.replicas, self._counted.leases):
             self._moved_us = now_us
         self._counted = Report(
-            0, False, totals.receiving > 0, totals.replicas, totals.leases, totals.load, []
+            0,
+            False,
+            totals.receiving > 0,
+            totals.replicas,
+            totals.leases,
+            totals.load,
+            [],
+            lease_us=totals.lease_us,
+            replica_us=totals.replica_us,
+            local_lease_us=totals.local_lease_us,
+            group_replicas=dict(self.tally.group_replicas),
+            group_leases=dict(self.tally.group_leases),
         )
-        if node.version_in_use >= Since.PROCESSOR_TIME:
-            self._counted = replace(
-                self._counted,
-                lease_us=totals.lease_us,
-                replica_us=totals.replica_us,
-                local_lease_us=totals.local_lease_us,
-                group_replicas=dict(self.tally.group_replicas),
-                group_leases=dict(self.tally.group_leases),
-            )
 
     def report(self, aligning: list[RangeId], *, probe: bool) -> None:
         """Send this node's report of its state and load to all peers if it has changed.
@@ -188,6 +185,8 @@ class StorePool:
             for member, silent_us in suspects.items()
             if silent_us >= node.policy.settings.node_dead_after
         )
+        free_bytes = node.store.capacity.unreserved_bytes(node.store.active.replicas())
+        node.store.resources.staging_room[node.node] = free_bytes
         report = replace(
             self._counted,
             policy_version=self._keeper.synced_version,
@@ -199,12 +198,9 @@ class StorePool:
             is_disk_stalled=disk.is_stalled,
             is_slow=node.loop_watch.is_slow,
             is_unfit=node.node in node.store.resources.unfit,
+            stored_bytes=node.store.capacity.stored_bytes,
+            free_bytes=free_bytes,
         )
-        if node.version_in_use >= Since.DISK_BALANCE:
-            capacity = node.store.capacity
-            free_bytes = capacity.unreserved_bytes(node.store.active.replicas())
-            node.store.resources.staging_room[node.node] = free_bytes
-            report = replace(report, stored_bytes=capacity.stored_bytes, free_bytes=free_bytes)
         self.reports[node.node] = report
         receivers = dict.fromkeys(self.detector.probed if probe else (), True)
         is_after_move = node.env.time.monotonic_us() - self._moved_us < AFTER_MOVE_US
@@ -234,8 +230,7 @@ class StorePool:
 
     def is_live(self, member: NodeId) -> bool:
         """Return whether a member is connected, has sent a report, and has not been unresponsive for `AWAY_US`."""
-        has_reported = member in self.reports or compat.is_live_without_report(self._node.version_in_use)
-        connected = has_reported and member in self._node.live_peers
+        connected = member in self.reports and member in self._node.live_peers
         return member == self._node.node or (connected and self.silent_us(member) < AWAY_US)
 
     def is_dead(self, member: NodeId) -> bool:

@@ -12,7 +12,6 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import Final
 
-from txndb.cluster import compat
 from txndb.cluster.replicas.loading import SnapshotLoader
 from txndb.cluster.replicas.replica_gc import ReplicaGC
 from txndb.cluster.replicas.role import HoldingNode
@@ -199,17 +198,13 @@ class SnapshotReceiver:
     def _stays_in_memory(self, transfer: SnapshotTransfer) -> bool:
         """Return whether to keep buffering the snapshot in memory, instead of writing its chunks to the engine.
 
-        This applies to small snapshots, old clusters, and ranges that are frozen for a merge. A frozen range is small,
+        This applies to small snapshots, and to ranges that are frozen for a merge. A frozen range is small,
         and must keep its state because its left neighbor may apply the merge at any moment.
         """
         state = transfer.slot.replica.state
         incoming = transfer.incoming
         frozen = state is not None and state.freeze is not None and state.descriptor == incoming.descriptor
-        return (
-            incoming.size_bytes <= GATHERED_BYTES_MAX
-            or frozen
-            or compat.buffers_whole_snapshots(self._node.version_in_use)
-        )
+        return incoming.size_bytes <= GATHERED_BYTES_MAX or frozen
 
     def _discard_transfer(self) -> bool:
         """Forget the snapshot, and delete its chunks unless they were installed. Returns False while it is

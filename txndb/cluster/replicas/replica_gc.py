@@ -16,7 +16,6 @@ from txndb.primitives.ids import RangeId
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.state import RangeState
-from txndb.releases.versions import Since
 
 LEADERLESS_US: Final = 3_000_000
 CHECK_TIMEOUT_US: Final = 3_000_000
@@ -66,11 +65,7 @@ class ReplicaGC:
         return left if left.replica.state.descriptor == state.freeze.left else None
 
     def _check_suspects(self) -> None:
-        while (
-            self._suspects
-            and len(self._checking) < CHECKS_MAX
-            and self._node.version_in_use >= Since.PLACEMENT
-        ):
+        while self._suspects and len(self._checking) < CHECKS_MAX:
             range_id = next(iter(self._suspects))
             del self._suspects[range_id]
             slot = self._node.store.slots.get(range_id)

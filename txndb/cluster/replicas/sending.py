@@ -14,7 +14,6 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import Final
 
-from txndb.cluster import compat
 from txndb.cluster.replicas.role import HoldingNode
 from txndb.cluster.replicas.snapshots import POSITION, OutgoingSnapshot
 from txndb.encoding.keys import KEY_MAX, KEY_MIN
@@ -120,8 +119,6 @@ class SnapshotSender:
 
     async def _ask_position(self, replica: Replica, outgoing: OutgoingSnapshot) -> int:
         """Return how many chunks the receiver has, or 0 if it does not answer or resuming is pointless."""
-        if compat.buffers_whole_snapshots(self._node.version_in_use):
-            return 0
         loop = asyncio.get_running_loop()
         to = outgoing.head.message.to
         until_s = loop.time() + RESUME_S

@@ -16,7 +16,6 @@ import asyncio
 from typing import Protocol
 
 from txndb.clock import TimeSource
-from txndb.cluster import compat
 from txndb.cluster.wire.messages import CallQuery, CallStatus, Item, KvRequest, KvResponse, encode_frame
 from txndb.errors import UnavailableError
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId
@@ -173,24 +172,17 @@ class Calls:
         else:
             self._fail(call, "does not answer")
 
-    def sweep(self, version: int) -> None:
-        """Ask about the calls that have had no response for a while, and fail those whose peer answers nothing.
-
-        `version` is the cluster version.
-        """
+    def sweep(self) -> None:
+        """Ask about the calls that have had no response for a while, and fail those whose peer answers nothing."""
         now_us = self._time.monotonic_us()
-        may_ask = not compat.resends_without_asking(version)
         for number, call in list(self._pending.items()):
-            if may_ask and call.node in self._answering:
+            if call.node in self._answering:
                 call.heard_us = now_us
             if now_us - call.heard_us > GIVE_UP_US:
                 self._fail(call, "does not answer")
             elif now_us - call.sent_us > QUERY_US:
-                if may_ask:
-                    call.sent_us = now_us
-                    self.send(call.node, CallQuery(number, call.send_count))
-                else:
-                    self._send_again(call)
+                call.sent_us = now_us
+                self.send(call.node, CallQuery(number, call.send_count))
         self._answering.clear()
 
     def _send_again(self, call: PendingCall) -> None:

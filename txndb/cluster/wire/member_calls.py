@@ -10,7 +10,6 @@ import msgspec
 
 from txndb.errors import ProtocolError, TxndbError, UnavailableError, log_if_internal
 from txndb.primitives.ids import NodeId
-from txndb.releases.versions import Since
 
 T = TypeVar("T")
 METHOD: Final = "question"
@@ -29,10 +28,6 @@ class AskingNode(Protocol):
 
     node: NodeId
     cluster_id: bytes
-
-    @property
-    def version_in_use(self) -> int:
-        """The cluster version. These calls exist since version 3."""
 
     async def call_member(self, to: NodeId, method: str, payload: bytes, timeout_us: int) -> bytes:
         """Make a unary call to another member."""
@@ -60,8 +55,6 @@ class MemberCalls:
         payload = encode(_MemberRequest(node.cluster_id, to, subject, encode(question)))
         if to == node.node:
             return msgspec.msgpack.decode(await self.on_call(payload), type=answer)
-        if node.version_in_use < Since.MEMBER_CALLS:
-            return None
         try:
             response = await node.call_member(to, METHOD, payload, timeout_us)
             return msgspec.msgpack.decode(response, type=answer)

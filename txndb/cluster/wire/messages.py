@@ -41,7 +41,7 @@ class KvRequest(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
     admission.
     """
     is_routed: bool = False
-    """Whether the request counts for no main gateway (rule N7). Releases before cluster version 15 ignore this."""
+    """Whether the request counts for no main gateway (rule N7)."""
 
 
 class KvResponse(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
@@ -85,7 +85,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True, gc=False):
     incarnation: int
     address: str
     sql_address: str = ""
-    """The address at which clients reach it. It is empty until it listens, and in releases before version 15."""
+    """The address at which clients reach it. It is empty until it listens."""
     locality: str = ""
     host_id: str = ""
     binary_version: int = 1
@@ -103,7 +103,7 @@ class Descriptors(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False,
 
     descriptors: list[RangeDescriptor]
     wanted: tuple[bytes, ...] = ()
-    """The keys that a question is about. Releases before 0.22 ignore them, and answer with all their descriptors."""
+    """The keys that a question is about."""
 
 
 class SessionMessage(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False):
@@ -131,7 +131,7 @@ class NotifyAgain(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=False
 
 
 class Report(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
-    """A member's heartbeat, with its replica counts and load. Since cluster version 3."""
+    """A member's heartbeat, with its replica counts and load."""
 
     policy_version: int
     """The version of the policy that the sender has synced."""
@@ -151,17 +151,17 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
     """Whether the receiver should answer with its own report."""
     stored_bytes: int = 0
     free_bytes: int = 0
-    """The disk space that its data takes, and that is left for more. Both are 0 before cluster version 12."""
+    """The disk space that its data takes, and that is left for more."""
     has_spare_capacity: bool = False
-    """Whether leases may follow their clients to it. Releases before cluster version 13 never set this."""
+    """Whether leases may follow their clients to it."""
     is_disk_hanging: bool = False
     is_disk_stalled: bool = False
     is_slow: bool = False
     is_unfit: bool = False
-    """Whether it should get no leases. Releases before cluster version 15 neither set nor read these four."""
+    """Whether it should get no leases."""
     lease_us: int = 0
     replica_us: int = 0
-    """The processor time per second that its leases and its replicas take (rule N10). Since cluster version 15."""
+    """The processor time per second that its leases and its replicas take (rule N10)."""
     local_lease_us: int = 0
     """The part of `lease_us` for the ranges whose main gateway it is."""
     group_replicas: dict[int, int] = {}
@@ -170,20 +170,20 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
 
 
 class PolicyNews(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
-    """The sender's copy of the cluster's settings, zones and decommissioned nodes. Since cluster version 3."""
+    """The sender's copy of the cluster's settings, zones and decommissioned nodes."""
 
     policy: Policy
 
 
 class ProbeEnvelope(msgspec.Struct, frozen=True, array_like=True, tag=30, gc=False):
-    """A probe for deadlocks, to its target's gateway (`range_id` is 0) or to a leaseholder. Since cluster version 7."""
+    """A probe for deadlocks, to its target's gateway (`range_id` is 0) or to a leaseholder."""
 
     range_id: RangeId
     probe: Probe
 
 
 class Relayed(msgspec.Struct, frozen=True, array_like=True, tag=40, gc=False):
-    """A frame on its way from `origin` to `to` through a third member. Since cluster version 11."""
+    """A frame on its way from `origin` to `to` through a third member."""
 
     origin: NodeId
     incarnation: int
@@ -192,7 +192,7 @@ class Relayed(msgspec.Struct, frozen=True, array_like=True, tag=40, gc=False):
 
 
 class Ping(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
-    """Tests the route through `relay`, or the direct one if that is 0. Since cluster version 11."""
+    """Tests the route through `relay`, or the direct one if that is 0."""
 
     relay: NodeId
     is_answer: bool = False
@@ -201,15 +201,13 @@ class Ping(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
 
 
 class Unanswered(msgspec.Struct, frozen=True, array_like=True, tag=42, gc=False):
-    """Says that the sender's requests wait for a silent node, which the receiver should check too. Since cluster
-    version 11.
-    """
+    """Says that the sender's requests wait for a silent node, which the receiver should check too."""
 
     node: NodeId
 
 
 class CallQuery(msgspec.Struct, frozen=True, array_like=True, tag=43, gc=False):
-    """Asks whether the receiver is still working on an unanswered request. Since cluster version 11."""
+    """Asks whether the receiver is still working on an unanswered request."""
 
     number: int
     send_count: int
@@ -224,7 +222,7 @@ class CallStatus(msgspec.Struct, frozen=True, array_like=True, tag=44, gc=False)
 
 
 class ClockQuery(msgspec.Struct, frozen=True, array_like=True, tag=47, gc=False):
-    """Asks for the receiver's time (rule T7). Since cluster version 22."""
+    """Asks for the receiver's time (rule T7)."""
 
     incarnation: int
     number: int
@@ -238,7 +236,7 @@ class ClockReply(msgspec.Struct, frozen=True, array_like=True, tag=48, gc=False)
 
 
 class YieldRequest(msgspec.Struct, frozen=True, array_like=True, tag=50, gc=False):
-    """Tells a gateway that a reader's lock on `key` obstructs a request (rule K10). Since cluster version 13."""
+    """Tells a gateway that a reader's lock on `key` obstructs a request (rule K10)."""
 
     range_id: RangeId
     attempt: AttemptId
@@ -256,7 +254,7 @@ class YieldRefusal(msgspec.Struct, frozen=True, array_like=True, tag=51, gc=Fals
 
 
 class Recall(msgspec.Struct, frozen=True, array_like=True, tag=52, gc=False):
-    """Asks a gateway never to reclaim an attempt's locks (rule Y2). Since cluster version 18."""
+    """Asks a gateway never to reclaim an attempt's locks (rule Y2)."""
 
     range_id: RangeId
     attempt: AttemptId
@@ -270,13 +268,13 @@ class Recalled(msgspec.Struct, frozen=True, array_like=True, tag=53, gc=False):
 
 
 class Hurry(msgspec.Struct, frozen=True, array_like=True, tag=54, gc=False):
-    """Tells a gateway that a request waits for its prepared attempt (rule M9). Since cluster version 20."""
+    """Tells a gateway that a request waits for its prepared attempt (rule M9)."""
 
     attempt: AttemptId
 
 
 class SequenceRequest(msgspec.Struct, frozen=True, array_like=True, tag=70, gc=False):
-    """Asks the source of an ordered sequence for values (rule Y11). Since cluster version 18."""
+    """Asks the source of an ordered sequence for values (rule Y11)."""
 
     request_id: tuple[int, int]
     """The sender's incarnation and a number, so that no later process accepts the response."""

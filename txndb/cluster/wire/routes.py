@@ -12,8 +12,7 @@ Invariants:
 3. A relayed frame is dropped if its origin is not a member, or has been replaced by a later incarnation.
 4. Time counts only while this process runs, so a node that was suspended does not take its peers for silent.
 
-Below cluster version 11 every route is direct, and no peer is silent. `txndb.cluster.wire.relayed_calls` sends unary
-calls and snapshots along the same routes.
+`txndb.cluster.wire.relayed_calls` sends unary calls and snapshots along the same routes.
 """
 
 from __future__ import annotations
@@ -24,7 +23,6 @@ from typing import Final, Protocol
 from txndb.cluster.environment import Environment
 from txndb.cluster.wire.messages import Member, Ping, Relayed, encode_frame
 from txndb.primitives.ids import NodeId
-from txndb.releases.versions import Since
 
 PING_US: Final = 150_000
 SEARCH_US: Final = 300_000
@@ -57,10 +55,6 @@ class RoutedNode(Protocol):
     node: NodeId
     incarnation: int
     cluster_id: bytes
-
-    @property
-    def version_in_use(self) -> int:
-        """The cluster version."""
 
     def other_members(self) -> Mapping[NodeId, Member]:
         """Every member but this one."""
@@ -286,8 +280,6 @@ class Routes:
         ticked_us = self._node.env.time.monotonic_us()
         elapsed_us = min(ticked_us - self._ticked_us, TICK_US_MAX)
         self._ticked_us = ticked_us
-        if self._node.version_in_use < Since.RELAYS:
-            return
         self._now_us += elapsed_us
         for peer, check in list(self._checks.items()):
             if self._now_us - check.since_us >= PING_US or peer not in self._hops:

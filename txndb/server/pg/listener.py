@@ -77,7 +77,6 @@ class PgServer:
         """
         self.cancel_elsewhere: Callable[[int, int], Awaitable[None]] | None = None
         """Forwards a cancel request for an unknown connection to the node that has it."""
-        self.can_forward_long_keys: Callable[[], bool] = lambda: True
         self._listener: asyncio.Server | None = None
         self._connections: dict[int, PgConnection] = {}
         self._tasks: dict[asyncio.Task[None], PgConnection] = {}
@@ -121,7 +120,7 @@ class PgServer:
         while process_id in self._connections:  # ids wrap around, and pooled connections live long
             process_id = self._process_ids()
         self._connections[process_id] = connection
-        if connection.protocol_minor >= 2 and self.can_forward_long_keys():
+        if connection.protocol_minor >= 2:
             return process_id, secrets.randbits(LONG_KEY_BITS) | 1 << (LONG_KEY_BITS - 1)
         return process_id, secrets.randbits(32)
 

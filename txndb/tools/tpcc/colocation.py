@@ -1,7 +1,6 @@
 """Co-locates the tables of TPC-C by warehouse, and sends each warehouse's clients to its leaseholder (rule N7).
 
-Both are skipped where they are impossible: on PostgreSQL, below cluster version 15, and for a role that may not create
-a tablespace.
+Both are skipped where they are impossible: on PostgreSQL, and for a role that may not create a tablespace.
 """
 
 from __future__ import annotations
