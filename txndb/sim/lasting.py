@@ -19,7 +19,6 @@ from txndb.cluster.node import Node
 from txndb.errors import SnapshotTooOldError, TxndbError
 from txndb.raft import quorum
 from txndb.ranges.descriptor import node_of
-from txndb.releases.versions import Since
 from txndb.sim.clients import ConnectionLostError, SimConnection
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.process import NodeCore
@@ -74,10 +73,8 @@ class LastingFault:
         }
 
     def is_possible(self) -> bool:
-        """Return whether there are three nodes, and their cluster version has relays."""
-        return len(self._nodes) >= 3 and all(
-            node.version_in_use >= Since.RELAYS for node in self._nodes.values()
-        )
+        """Return whether there are three nodes."""
+        return len(self._nodes) >= 3
 
     async def run(self) -> None:
         """Create the table, inject the fault, and check all nodes twice. The fault is never repaired."""

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import ClusterSettings
-from txndb.releases.versions import BINARY_VERSION, Since
+from txndb.releases.versions import BINARY_VERSION, PREVIOUS_VERSION
 from txndb.resources.limits import CATALOG_LEASE_US, OUTCOME_TTL_US
 from txndb.sim.clients import ClientOptions
 from txndb.sim.features import Feature, Request, add_kind, with_action, with_fault, with_values
@@ -583,16 +583,10 @@ def _add_feed(options: WorldOptions, rng: Random, request: Request) -> WorldOpti
 
 
 def _add_upgrade(options: WorldOptions, rng: Random, request: Request) -> WorldOptions:
-    """Add a rolling upgrade. It starts below version 3 only if the run needs no feature of that version."""
-    is_basic = (
-        options.workload in WORKLOADS
-        and not options.churn_kinds
-        and NEEDS_VICTIM.isdisjoint(options.fault_kinds)
-        and set(options.database_kinds) <= set(DATABASE_KINDS)
-    )
+    """Add a rolling upgrade from the previous release."""
     return replace(
         options,
-        first_version=rng.randrange(1 if is_basic and not options.shares_machines else 3, BINARY_VERSION),
+        first_version=PREVIOUS_VERSION,
         database_kinds=(*options.database_kinds, "upgrade"),
     )
 
@@ -660,9 +654,7 @@ def _add_lock_races(options: WorldOptions, rng: Random, request: Request) -> Wor
 
 def _use_real_periods(options: WorldOptions, rng: Random, request: Request) -> WorldOptions:
     """Use the timeouts and limits of production, a fault that outlasts them, and often a backup schedule."""
-    can_schedule = (
-        DATABASE in request.allowed and options.first_version >= Since.JOBS and options.real_time_holds
-    )
+    can_schedule = DATABASE in request.allowed and options.real_time_holds
     return replace(
         options,
         real_periods=True,
@@ -687,7 +679,6 @@ def _suit_application(options: WorldOptions, rng: Random, request: Request) -> W
         client=replace(options.client, dawdle_max_us=ClientOptions().dawdle_max_us),
         fault_kinds=tuple(kind for kind in options.fault_kinds if kind != CLOCK_BEYOND),
         database_kinds=tuple(kind for kind in options.database_kinds if kind != COLOCATE),
-        first_version=max(options.first_version, Since.METADATA_LOCKS - 1),
         postgres18=rng.random() < 0.5 and options.first_version == BINARY_VERSION,
         outcome_ttl_us=OUTCOME_TTL_US,
         # Two slow syncs can outlast the rest of a shorter lease.
@@ -757,14 +748,13 @@ _FEATURES: Final = (
     ),
     # This row chooses the first cluster version, so every row with `since` comes after it.
     Feature("options/versions", 0.15, _add_upgrade, DATABASE),
-    Feature(SHARD, SHARD_SHARE, with_action(SHARD), DATABASE, since=Since.HASH_SHARDING),
+    Feature(SHARD, SHARD_SHARE, with_action(SHARD), DATABASE),
     # The action disrupts the job's node, so it stays out of the quiet runs that a late write needs.
     Feature(
         JOB,
         JOB_SHARE,
         with_action(JOB, weight=1),
         DATABASE,
-        since=Since.JOBS,
         needs_real_time=True,
         only_if=lambda options: LATE_WRITE not in options.database_kinds,
     ),
@@ -775,7 +765,6 @@ _FEATURES: Final = (
         CRON_SHARE,
         with_action(CRON, weight=1),
         DATABASE,
-        since=Since.CRON,
         needs_real_time=True,
         only_if=lambda options: LATE_WRITE not in options.database_kinds and options.workload != APPLICATION,
     ),
@@ -784,7 +773,6 @@ _FEATURES: Final = (
         STREAM_SHARE,
         with_values(streams=True),
         DATABASE,
-        since=Since.LOGICAL_REPLICATION,
         needs_real_time=True,
     ),
     # A subscription needs a slot, and no other action may control the jobs.
@@ -793,11 +781,10 @@ _FEATURES: Final = (
         SUBSCRIPTION_SHARE,
         with_values(subscribes=True),
         DATABASE,
-        since=Since.LOGICAL_REPLICATION,
         needs_real_time=True,
         only_if=lambda options: JOB not in options.database_kinds,
     ),
-    Feature(COLOCATE, COLOCATE_SHARE, with_action(COLOCATE), DATABASE, since=Since.GROUPS),
+    Feature(COLOCATE, COLOCATE_SHARE, with_action(COLOCATE), DATABASE),
     # The replicas' work seems to take processor time, so that placement acts on it (rule N10).
     Feature("processor time", PROCESSOR_TIME_SHARE, _add_processor_time),
     Feature(
@@ -805,14 +792,12 @@ _FEATURES: Final = (
         REFERENCE_SHARE,
         with_action(REFERENCE, every_us=400_000),
         DATABASE,
-        since=Since.REFERENCE_TABLES,
     ),
     Feature(
         TEMPLATE,
         TEMPLATE_SHARE,
         with_action(TEMPLATE),
         DATABASE,
-        since=Since.TEMPLATE_COPIES,
         needs_real_time=True,
         only_if=lambda options: options.workload == "bank",
     ),
@@ -822,7 +807,6 @@ _FEATURES: Final = (
         MISTAKE_SHARE,
         with_action(MISTAKE),
         DATABASE,
-        since=Since.TEMPLATE_COPIES,
         needs_real_time=True,
     ),
     Feature(BOUND_RAISED, BOUND_RAISED_SHARE, _add_falling_bound, "clock", needs_real_time=True),

@@ -19,12 +19,3 @@ def version_ahead(hosts: Sequence[SimHost]) -> str:
         if node.node in members and node.options.binary_version < newest.version_in_use:
             return f"node {newest.node} uses version {newest.version_in_use}, which node {node.node} does not support"
     return ""
-
-
-def all_use(hosts: Sequence[SimHost], version: int) -> bool:
-    """Return whether all nodes are running, and use at least this cluster version."""
-    return all(
-        host.ready and isinstance(host.core, NodeCore) and host.core.node.version_in_use >= version
-        for host in hosts
-        if host.alive or not host.lost
-    )

@@ -41,7 +41,6 @@ from txndb.checkers.history import History
 from txndb.cluster.machines import TIER
 from txndb.cluster.policy import Policy
 from txndb.errors import CorruptionError, DiskFullError, StoreError, TxndbError, UnavailableError
-from txndb.releases.versions import Since
 from txndb.resources.limits import REPLICATION_FACTOR
 from txndb.sim import lasting
 from txndb.sim.application.workload import Application
@@ -66,12 +65,11 @@ from txndb.sim.seeds import derive
 from txndb.sim.smallscale import scaled
 from txndb.sim.trace import Trace
 from txndb.sim.traffic import Traffic
-from txndb.sim.versions import all_use, version_ahead
+from txndb.sim.versions import version_ahead
 from txndb.sim.watchers.placement import false_suspicion, misplaced
 from txndb.sim.watchers.promises import Promises
 from txndb.sim.work_costs import charging
 from txndb.workloads import MAKERS, Workload
-from txndb.workloads.orderedids import OrderedIds
 from txndb.workloads.snapshots import use_postgres18
 from txndb.workloads.verdicts import judge
 
@@ -154,8 +152,6 @@ class World:
         self.workload: Workload = make(derive(options.seed, "workload"))
         for name, value in options.workload_parameters:
             Variant(self.workload, name, value).put()
-        if isinstance(self.workload, OrderedIds):
-            self.workload.is_upgraded = partial(all_use, self.hosts, Since.ORDERED_SEQUENCES)
         think_us = options.think_us or derive(options.seed, "think").choice((50_000, 150_000, 400_000))
         self._traffic = Traffic(self.loop, self.workload, think_us)
         total_us = round(options.seconds * 1e6)
@@ -388,9 +384,7 @@ class World:
         problems = await self._check_schema()
         await self._until(lambda: not self._why_not_quiet(), QUIESCE_US, self._why_not_quiet)
         self._compare_logs()
-        # Before cluster version 4, setval() does not reach the blocks of other nodes.
-        recalls = options.workload != "restarts" or options.first_version >= Since.SEQUENCE_LEASES
-        problems += judge(self.workload, self.history, real_time=options.real_time_holds and recalls)
+        problems += judge(self.workload, self.history, real_time=options.real_time_holds)
         if not problems and (promises := self.hosts[0].shared.promises) is not None:
             problems = promises.locks.violations()  # It comes last, so that canaries can test the checkers.
         if problems:

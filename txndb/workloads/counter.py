@@ -13,13 +13,11 @@ L2).
 
 from __future__ import annotations
 
-from contextlib import suppress
 from random import Random
 from typing import Final
 
 from txndb.checkers import counter
 from txndb.checkers.history import History
-from txndb.errors import FeatureNotSupportedError
 from txndb.workloads.api import READ_COMMITTED, REPEATABLE_READ, SqlClient, meet, wander
 from txndb.workloads.sets import by_key, final_reads
 from txndb.workloads.verdicts import findings
@@ -45,11 +43,10 @@ class Counter:
         )
         await client.single("CREATE INDEX counters_c ON counters (c)")
         if self.shards == 2 and self.negative:
-            with suppress(FeatureNotSupportedError):  # The cluster version may be too old.
-                await client.single(
-                    "CREATE TRIGGER unchanged BEFORE UPDATE ON counters FOR EACH ROW "
-                    "EXECUTE FUNCTION suppress_redundant_updates_trigger()"
-                )
+            await client.single(
+                "CREATE TRIGGER unchanged BEFORE UPDATE ON counters FOR EACH ROW "
+                "EXECUTE FUNCTION suppress_redundant_updates_trigger()"
+            )
         for shard in range(1, self.shards if self.splits else 0):
             await client.single(f"ALTER TABLE counters SPLIT AT VALUES ({shard}, 0)")
 

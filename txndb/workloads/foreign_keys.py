@@ -9,7 +9,6 @@ readers export their snapshot, and a transaction that imports it must see the sa
 from __future__ import annotations
 
 import asyncio
-from functools import partial
 from random import Random
 from typing import Final
 
@@ -150,12 +149,7 @@ class ForeignKeyTables:
             return seen
 
         async def perform() -> None:
-            try:
-                parents, named = await client.transaction(read, _SNAPSHOT)
-            except TxndbError as error:
-                if error.code != SqlState.FEATURE_NOT_SUPPORTED:  # older members cannot export
-                    raise
-                parents, named = await client.transaction(partial(_read, client), _SNAPSHOT)
+            parents, named = await client.transaction(read, _SNAPSHOT)
             if not named <= parents:
                 self.problems.append(f"children reference the parents {named}, but only {parents} exist")
 

@@ -6,7 +6,6 @@ turn the setting off, so that nodes also hold and renew blocks that must not ser
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from random import Random
 from typing import Final
 
@@ -32,9 +31,6 @@ class OrderedIds:
 
     def __init__(self, rng: Random) -> None:
         self.unordered_share = rng.choice((0.0, 0.2))
-        self.is_upgraded: Callable[[], bool] = lambda: True
-        """Tells whether all nodes use a cluster version with ordered sequences. Earlier values need only be unique."""
-        self._was_upgraded = False
 
     async def set_up(self, client: SqlClient) -> None:
         await client.single("ALTER ROLE CURRENT_USER SET txndb.ordered_sequences = on")
@@ -62,8 +58,7 @@ class OrderedIds:
                 return await client.transaction(in_block)
             return int(rng.choice((await client.single(sql, writes=True)).rows)[0])
 
-        self._was_upgraded = self._was_upgraded or self.is_upgraded()
-        promise = uniqueids.ORDERED if is_ordered and self._was_upgraded else None
+        promise = uniqueids.ORDERED if is_ordered else None
         await client.operation("generate", table, promise, perform)
 
     async def read_all(self, client: SqlClient) -> None:

@@ -42,15 +42,9 @@ class TemporalTables:
     async def set_up(self, client: SqlClient) -> None:
         if not self._is_used:
             return
-        try:
-            await client.single(
-                "CREATE TABLE prices (item INT, days int4range, UNIQUE (item, days WITHOUT OVERLAPS))"
-            )
-        except TxndbError as error:
-            if error.code != SqlState.FEATURE_NOT_SUPPORTED:  # Older members have no temporal keys.
-                raise
-            self._is_used = False
-            return
+        await client.single(
+            "CREATE TABLE prices (item INT, days int4range, UNIQUE (item, days WITHOUT OVERLAPS))"
+        )
         await client.single(
             "CREATE TABLE sales (item INT, days int4range,"
             " FOREIGN KEY (item, PERIOD days) REFERENCES prices (item, PERIOD days))"

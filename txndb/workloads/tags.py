@@ -29,12 +29,9 @@ _DEFINITIONS: Final = (
     "CREATE INDEX CONCURRENTLY IF NOT EXISTS tags_a ON tags USING gin (a)",
     "CREATE UNIQUE INDEX CONCURRENTLY IF NOT EXISTS tags_n ON tags (abs(n))",
     "DROP INDEX IF EXISTS tags_a, tags_n, tags_r, tags_v, tags_c, tags_u",
-)
-_NEWER_DEFINITIONS: Final = (
     "CREATE INDEX CONCURRENTLY IF NOT EXISTS tags_r ON tags USING gist (int4range(n, n + k))",
     "CREATE INDEX CONCURRENTLY IF NOT EXISTS tags_v ON tags USING hnsw ((ARRAY[n, k]::vector(2)) vector_l2_ops)",
 )
-"""Index definitions that need cluster version 8."""
 _DEFINING: Final = 0.25
 _LOOKS: Final = (
     ("a @> '{1}'", "1 = ANY (a)"),
@@ -50,7 +47,7 @@ _COLLATIONS: Final = (
     "CREATE COLLATION IF NOT EXISTS english (provider = icu, locale = 'en')",
     "CREATE COLLATION IF NOT EXISTS anycase (provider = icu, locale = 'und-u-ks-level2', deterministic = false)",
 )
-"""Collation definitions, which need cluster version 8 and ICU."""
+"""Collation definitions, which need ICU."""
 _LETTER: Final = "substr('abcdefghijklABCDEFGHIJKL', n + 1, 1)"
 _COLLATED_DEFINITIONS: Final = (
     f"CREATE INDEX CONCURRENTLY IF NOT EXISTS tags_c ON tags (({_LETTER}) COLLATE english)",
@@ -68,7 +65,7 @@ class Tags:
     def __init__(self, rng: Random) -> None:
         self.rng = rng
         self.problems: list[str] = []
-        self._definitions: tuple[str, ...] = _DEFINITIONS + _NEWER_DEFINITIONS
+        self._definitions: tuple[str, ...] = _DEFINITIONS
         self._looks: tuple[tuple[str, str], ...] = _LOOKS
 
     async def set_up(self, client: SqlClient) -> None:
@@ -79,13 +76,12 @@ class Tags:
         with suppress(FeatureNotSupportedError):
             for sql in _COLLATIONS:
                 await client.single(sql)
-            self._definitions = _DEFINITIONS + _NEWER_DEFINITIONS + _COLLATED_DEFINITIONS
+            self._definitions = _DEFINITIONS + _COLLATED_DEFINITIONS
             self._looks = _LOOKS + _COLLATED_LOOKS
         for sql in self.rng.sample(
             self._definitions, 3
         ):  # Otherwise a short run would build hardly any index.
-            with suppress(FeatureNotSupportedError):
-                await client.single(sql.replace(" CONCURRENTLY", ""), writes=True)
+            await client.single(sql.replace(" CONCURRENTLY", ""), writes=True)
 
     async def change(self, client: SqlClient) -> None:
         """Change a row or an index."""
@@ -102,9 +98,7 @@ class Tags:
                 else:
                     await client.transaction(lambda: client.statement(sql), begin)
             except TxndbError as error:
-                if error.code not in _EXPECTED and not (
-                    error.code == SqlState.FEATURE_NOT_SUPPORTED and sql in _NEWER_DEFINITIONS
-                ):
+                if error.code not in _EXPECTED:
                     raise
                 await client.leave()
 

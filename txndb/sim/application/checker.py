@@ -82,19 +82,12 @@ def migration_held_up_a_lease(record: Record, conditions: Conditions) -> bool:
     )
 
 
-def version_was_old(record: Record, conditions: Conditions) -> bool:
-    return record.error.startswith((SqlState.SERIALIZATION_FAILURE, SqlState.DEADLOCK_DETECTED)) and _met(
-        record, conditions, Condition.OLD_VERSION
-    )
-
-
 EXCUSES: Final[tuple[Callable[[Record, Conditions], bool], ...]] = (
     client_hung_up,
     gateway_ended,
     gateway_was_silent,
     cluster_was_unavailable,
     migration_held_up_a_lease,
-    version_was_old,
 )
 
 

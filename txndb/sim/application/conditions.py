@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from enum import Enum, auto
 from typing import Final
 
-from txndb.releases.versions import Since
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.process import NodeCore
 
@@ -25,8 +24,6 @@ class Condition(Enum):
     """The machine's process was paused, or one of its links did not deliver in time."""
     FAULT = auto()
     """Some machine had ended or was silent, or another fault was waiting for its repair."""
-    OLD_VERSION = auto()
-    """Some node used a cluster version without metadata locks."""
 
 
 class Conditions:
@@ -55,12 +52,6 @@ class Conditions:
             for condition in self._failures_of(host):
                 self.note(condition, now_s, host.machine)
                 has_fault = True
-            if (
-                host.ready
-                and isinstance(host.core, NodeCore)
-                and host.core.node.version_in_use < Since.METADATA_LOCKS
-            ):
-                self.note(Condition.OLD_VERSION, now_s)
         if has_fault:
             self.note(Condition.FAULT, now_s)
 

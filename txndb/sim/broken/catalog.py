@@ -6,7 +6,7 @@ from typing import Final
 
 from txndb.cluster.catalogleases.acquirer import Acquisition
 from txndb.cluster.catalogleases.installer import Installer
-from txndb.cluster.catalogleases.revoker import ObjectRevocation, Revocation, Revoker
+from txndb.cluster.catalogleases.revoker import ObjectRevocation, Revoker
 from txndb.cluster.catalogleases.rows import LeaseRow, is_own_lease
 from txndb.cluster.catalogleases.shares import HeldLease, UserLease
 from txndb.cluster.catalogleases.table import LeaseTable
@@ -29,7 +29,7 @@ async def _skip_read_set_check(self: Revoker, ddl: Transaction, lease: CatalogLe
 
 
 async def _end_only_own_lease(
-    self: Revoker, revocation: Revocation, holder: NodeId, row: LeaseRow
+    self: Revoker, revocation: ObjectRevocation, holder: NodeId, row: LeaseRow
 ) -> Timestamp:
     """Break rule D4: DDL ends only its own node's catalog lease, and does not wait for any other lease to end."""
     if is_own_lease(self._node, holder, row):
@@ -68,7 +68,6 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "D2": [
         Variant(ObjectRevocation, "_wait_for_holder", _ignore_older_users),
         Variant(Users, "_wound_users", lambda self, conflicts, age, local_ddl, reason="": []),
-        Variant(LeaseTable, "_cap_revoked", lambda self, number, used_ts: None),
         Variant(LeaseTable, "_cap_objects", lambda self, number, objects, at: None),
     ],
     "D2-version": [Variant(Revoker, "_check_read_set", _skip_read_set_check)],
@@ -81,7 +80,6 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
         ),
     ],
     "D5": [
-        Variant(LeaseTable, "was_revoked", lambda self, number: False),
         Variant(LeaseTable, "_apply_object_ends", _end_nothing),
     ],
     "D6": [Variant(Acquisition, "is_younger_than", lambda self, age: False)],

@@ -13,7 +13,7 @@ import msgspec
 from txndb.cluster.machines import TIER
 from txndb.cluster.members.membership import NEXT_RANGE_KEY, take_number
 from txndb.cluster.node import Node
-from txndb.cluster.options import NodeOptions
+from txndb.cluster.options import FirstCounters, NodeOptions
 from txndb.cluster.replicas.store import Slot
 from txndb.errors import InternalError, TxndbError, UnavailableError
 from txndb.primitives.ids import RangeId
@@ -23,7 +23,7 @@ from txndb.ranges.leaseholder import Handle
 from txndb.ranges.replica import Replica
 from txndb.resources.limits import GC_EVERY_US, GC_TTL_US, NodeLimits
 from txndb.server.pg.listener import PgServer
-from txndb.sim.aging import first_counters
+from txndb.sim.aging import AGED_COUNTERS
 from txndb.sim.machine.cuts import CUTS
 from txndb.sim.machine.host import Parts, SimEnvironment, SqlSession
 from txndb.sim.machine.publisher import PublisherConnection
@@ -260,7 +260,7 @@ async def open_node(env: SimEnvironment, *, real_periods: bool = False) -> Node:
         policy=shared.policy,
         locality=env.host.locality,
         new_replica=new_replica,
-        first_counters=first_counters(env.host.binary_version, is_aged=shared.is_aged),
+        first_counters=AGED_COUNTERS if shared.is_aged else FirstCounters(),
     )
     node = await WatchedNode.open(env, options)
     assert isinstance(node, WatchedNode)

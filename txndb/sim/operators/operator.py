@@ -1,6 +1,6 @@
 """The simulated operator, which performs random administrative actions while faults are being injected.
 
-- It splits ranges at random keys, transfers leases, and upgrades nodes of an earlier cluster version one by one.
+- It splits ranges at random keys, transfers leases, and upgrades nodes of the previous release one by one.
 - It restarts nodes gracefully, sometimes with a power loss right after the shutdown, which must lose nothing.
 - It adds and drops indexes and columns on the workload's tables (`txndb.sim.operators.schemaactor`).
 - It races DDL against other DDL (`txndb.sim.operators.schemarace`) or a write (`txndb.sim.operators.latewrite`) on a
@@ -262,7 +262,7 @@ class Operator:
         await self._stop_and_start(rng.choice(self._hosts), then_power=rng.random() < 0.5)
 
     async def _upgrade(self, rng: Random) -> None:
-        """Upgrade some of the nodes that run an earlier release, by restarting them with the current one."""
+        """Upgrade some of the nodes that run the previous release, by restarting them with the current one."""
         old = [host for host in self._hosts if host.binary_version < BINARY_VERSION]
         for host in rng.sample(old, rng.randint(min(1, len(old)), len(old))):
             host.binary_version = BINARY_VERSION

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from txndb.ranges import api, compat
+from txndb.ranges import api
 from txndb.ranges.command import Command, DecideCommand, OnePhaseCommand, PrepareCommand
 from txndb.ranges.leaseholder import Handle, Leaseholder
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item
@@ -74,7 +74,7 @@ def points(keys: list[bytes], mode: int) -> list[Item]:
 
 
 def _items_of_get(request: api.Get, response: api.Values) -> list[Item]:
-    mode = compat.lock_mode(request)
+    mode = request.mode
     if response.is_escalated:
         return [(min(request.keys), max(request.keys) + b"\0", mode)]
     return [(key, None, mode) for key in request.keys if key not in response.skipped]

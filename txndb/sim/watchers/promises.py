@@ -46,7 +46,6 @@ from txndb.ranges.command import (
     Command,
     DecideCommand,
     FixBoundCommand,
-    IngestCommand,
     OnePhaseCommand,
     PackedIngestCommand,
     PrepareCommand,
@@ -226,7 +225,6 @@ _FIXING_COMMANDS: Final = (
     OnePhaseCommand,
     PrepareCommand,
     DecideCommand,
-    IngestCommand,
     PackedIngestCommand,
     FixBoundCommand,
 )
@@ -343,8 +341,7 @@ class WatchedReplica(Replica):
             at = command.bound if isinstance(command, PrepareCommand | FixBoundCommand) else command.at
             self._promises.on_use(self._name, holder, at)
             # The gateway chooses the timestamp of a decision, and of ingested versions that are not yet readable.
-            unseen = isinstance(command, IngestCommand) and command.versions
-            if not isinstance(command, DecideCommand | PackedIngestCommand) and not unseen:
+            if not isinstance(command, DecideCommand | PackedIngestCommand):
                 self._promises.on_bound(self._name, holder, at)
         return index
 
