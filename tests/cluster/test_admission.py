@@ -312,12 +312,6 @@ def test_tenant_cannot_change_its_own_cpu_share(tenants):
     assert (tenant_of["ann"].share.weight, tenant_of["ann"].share.limit_percent) == (5, 50)
 
 
-def test_cpu_shares_require_cluster_version_9():
-    world = LeaseWorld(binary_version=8)
-    with pytest.raises(TxndbError, match="all members of the cluster"):
-        world.at(1, "CREATE ROLE ann", "ALTER ROLE ann SET txndb.cpu_weight = 5")
-
-
 def test_peer_with_a_stale_catalog_does_not_restore_an_old_cpu_limit(tenants):
     (session,) = tenants.sessions("ann")
     old = session.context.flow.tenant.share

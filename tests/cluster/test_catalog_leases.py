@@ -1,24 +1,19 @@
 """Tests of catalog leases, which let a node use its cached copy of the schema until an expiry time (rules D1 to D8).
 
-The tests check that each rule holds, and that disabling it causes an anomaly. They run at two cluster versions. At
-version 1, DDL revokes a node's whole lease. At version 2, it invalidates only the objects that it changes (rule D9, see
-`test_catalog_readsets.py`).
+The tests check that each rule holds, and that disabling it causes an anomaly. `test_catalog_readsets.py` tests rule D9.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from functools import partial
 
 import pytest
 
 from tests.support.cluster.lease_world import LEASE_US, LeaseWorld, leased
 from txndb.cluster.catalogleases import NodeLeases
-from txndb.cluster.catalogleases.messages import Revoke, encode_message
 from txndb.cluster.catalogleases.rows import LeaseRow
 from txndb.errors import InternalError, LockTimeoutError, OutcomeUnknownError, RetryError, UnavailableError
-from txndb.primitives.ids import NodeId, Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.resources.limits import CATALOG_LEASE_GIVE_UP_S
 from txndb.sql.catalog.leases import Age
 from txndb.sql.catalog.snapshot import Catalog
@@ -28,23 +23,9 @@ from txndb.txn.api import ReadView
 LEASE_S = LEASE_US / 1e6
 
 
-Build = Callable[..., LeaseWorld]
-WHOLE_LEASES = pytest.mark.parametrize("build", [1], indirect=True)
-"""A decorator that runs a test only at cluster version 1.
-
-At that version, DDL revokes whole catalog leases, and no node can acquire one while the DDL waits to commit.
-"""
-
-
-@pytest.fixture(params=[1, 2])
-def build(request: pytest.FixtureRequest) -> Build:
-    """Return a factory for simulated clusters. The factory's arguments name the protocol rules to disable."""
-    return partial(leased, binary_version=request.param)
-
-
 @pytest.fixture
-def world(build: Build) -> LeaseWorld:
-    return build()
+def world() -> LeaseWorld:
+    return leased()
 
 
 def _violated_invariant(world: LeaseWorld, number: int) -> str:
@@ -173,8 +154,8 @@ def test_d4_catalog_lease_release_cancels_a_pending_acquisition(world: LeaseWorl
     assert world.loop.now_us - before_us < LEASE_US // 4, "DDL must not wait for a stopped node"
 
 
-def test_d1_without_catalog_lease_expiry_a_paused_node_reads_with_a_stale_catalog(build: Build) -> None:
-    assert _truncate_while_node_is_paused(build("D1")) == [(1,)]
+def test_d1_without_catalog_lease_expiry_a_paused_node_reads_with_a_stale_catalog() -> None:
+    assert _truncate_while_node_is_paused(leased("D1")) == [(1,)]
 
 
 def test_d1_expired_catalog_lease_fails_the_commit_of_a_transaction_without_writes(world: LeaseWorld) -> None:
@@ -227,8 +208,8 @@ def test_d2_ddl_waits_for_an_older_transaction(world: LeaseWorld) -> None:
     assert _truncate_during_older_insert(world) == [(0,)], "TRUNCATE must commit after the INSERT"
 
 
-def test_d2_without_catalog_lease_revocation_an_acknowledged_row_is_lost(build: Build) -> None:
-    assert _truncate_during_older_insert(build("D2")) == [(1,)], (
+def test_d2_without_catalog_lease_revocation_an_acknowledged_row_is_lost() -> None:
+    assert _truncate_during_older_insert(leased("D2")) == [(1,)], (
         "the row inserted after TRUNCATE should be lost"
     )
 
@@ -258,8 +239,8 @@ def test_d2_ddl_planned_against_a_stale_catalog_must_retry(world: LeaseWorld) ->
         _two_ddls_on_one_version(world)
 
 
-def test_d2_without_the_catalog_version_check_one_ddl_undoes_another(build: Build) -> None:
-    assert "early" not in _two_ddls_on_one_version(build("D2-version"))
+def test_d2_without_the_catalog_version_check_one_ddl_undoes_another() -> None:
+    assert "early" not in _two_ddls_on_one_version(leased("D2-version"))
 
 
 def _renew_after_missed_ddl(world: LeaseWorld) -> tuple[str, list[tuple[int, ...]]]:
@@ -289,8 +270,8 @@ def test_d3_catalog_lease_renewal_after_missed_ddl_does_not_extend_the_lease_of_
     assert _renew_after_missed_ddl(world) == ("", [])
 
 
-def test_d3_without_a_version_check_on_renewal_a_transaction_uses_a_stale_catalog(build: Build) -> None:
-    assert _renew_after_missed_ddl(build("D3")) == ("catalog leases, invariant 7", [(1, 10)])
+def test_d3_without_a_version_check_on_renewal_a_transaction_uses_a_stale_catalog() -> None:
+    assert _renew_after_missed_ddl(leased("D3")) == ("catalog leases, invariant 7", [(1, 10)])
 
 
 def test_d3_catalog_lease_renewal_at_the_same_catalog_version_extends_the_lease_of_open_transactions(
@@ -308,7 +289,7 @@ def _alter_while_node_ignores_revocations(world: LeaseWorld) -> tuple[bool, list
 
     Return whether the ALTER finished without waiting for node 3's lease to expire, and the rows that node 3 read.
     """
-    world.node(3).sql.leases.on_message = lambda sender, payload: None  # type: ignore[method-assign]
+    world.node(3).sql.leases._holder.on_request = lambda sender, message: None  # type: ignore[method-assign]
     reader = world.connect(3)
     alter = world.start(world.connect(1).execute("ALTER TABLE t ADD COLUMN w INT DEFAULT 5"))
     world.wait(LEASE_S / 8)
@@ -323,10 +304,8 @@ def test_d4_ddl_waits_for_an_unreleased_catalog_lease_to_expire(world: LeaseWorl
     assert world.at(3, "SELECT * FROM t") == [(1, 10, 5)]
 
 
-def test_d4_without_waiting_for_unreleased_catalog_leases_a_node_reads_with_a_stale_catalog(
-    build: Build,
-) -> None:
-    assert _alter_while_node_ignores_revocations(build("D4")) == (True, [(1, 10)])
+def test_d4_without_waiting_for_unreleased_catalog_leases_a_node_reads_with_a_stale_catalog() -> None:
+    assert _alter_while_node_ignores_revocations(leased("D4")) == (True, [(1, 10)])
 
 
 def test_d4_restarted_node_does_not_release_the_catalog_lease_of_its_previous_process(
@@ -357,22 +336,31 @@ def test_d4_graceful_stop_releases_the_catalog_lease(world: LeaseWorld) -> None:
     [((), False, ""), (("D5",), True, "catalog leases, invariant 1")],
 )
 def test_d5_catalog_lease_revoked_before_it_is_installed_is_unusable(
-    build: Build, canaries: tuple[str, ...], usable: bool, violation: str
+    canaries: tuple[str, ...], usable: bool, violation: str
 ) -> None:
-    world = build(*canaries)
+    world = leased(*canaries)
     node = world.node(3)
     leases = node.sql.leases
-    number = 1000
-    revoke = Revoke(1, number, Timestamp(1), b"", node.incarnation)
-    incarnation = world.hosts[2].incarnation
-    assert incarnation is not None
-    incarnation.call_soon(leases.on_message, NodeId(1), encode_message(revoke))
-    world.wait(0.1)
-    assert leases.cached(None) is None
+    catalog, incarnation = leases.current_catalog(), world.hosts[2].incarnation
+    number, changed = 1000, frozenset({12345})
+    world.finish(incarnation.spawn(leases._users.drain_objects(number, changed, (Timestamp(1), b""))))
+    world.wait(0.01)
     row = LeaseRow(number, Timestamp(node.clock.now() + (LEASE_US << 12)), node.incarnation)
-    world.finish(incarnation.spawn(leases._installer.install(row, 1, node.clock.now())))
-    assert (leases.cached(None) is not None) is usable
+    world.finish(incarnation.spawn(leases._installer.install(row, catalog.version, node.clock.now())))
+    assert leases.cached(None).may_use(changed) is usable
     assert _violated_invariant(world, 3) == violation
+
+
+def test_d5_catalog_lease_that_arrives_after_the_node_gave_up_its_leases_is_not_installed(
+    world: LeaseWorld,
+) -> None:
+    node, incarnation = world.node(3), world.hosts[2].incarnation
+    leases = node.sql.leases
+    version = leases.current_catalog().version
+    world.finish(incarnation.spawn(leases.give_up()))
+    row = LeaseRow(1000, Timestamp(node.clock.now() + (LEASE_US << 12)), node.incarnation)
+    world.finish(incarnation.spawn(leases._installer.install(row, version, node.clock.now())))
+    assert leases.current_catalog() is None
 
 
 def test_delayed_lease_acquisition_does_not_replace_a_newer_catalog_lease(world: LeaseWorld) -> None:
@@ -400,46 +388,6 @@ def test_delayed_lease_acquisition_does_not_replace_a_newer_catalog_lease(world:
     world.finish(drop)
 
 
-def _older_txn_joins_blocked_acquisition(world: LeaseWorld) -> tuple[bool, str]:
-    """Make an old transaction request a catalog lease that a younger DDL transaction is blocking.
-
-    The DDL's COMMIT waits for an idle transaction on node 3. A new query on node 3 then starts to acquire a lease, and
-    waits for the DDL. Finally, a transaction that began before the DDL needs the same lease, and should not have to
-    wait. Return whether its query finishes promptly, and the invariant that node 3 violates ("" if none).
-    """
-    user, joiner, ddl = world.connect(3), world.connect(3), world.connect(1)
-    world.execute(user, "BEGIN", "SELECT k FROM t WHERE k = 1")
-    world.execute(joiner, "BEGIN")
-    world.execute(ddl, "BEGIN", "CREATE TABLE u (k INT PRIMARY KEY)")
-    commit = world.start(ddl.execute("COMMIT"))
-    world.wait(0.2)
-    young = world.start(world.connect_later(3, "SELECT k FROM t"))
-    world.wait(0.2)
-    assert not commit.done() and not young.done()
-    joined = world.start(joiner.execute("SELECT k FROM t"))
-    world.wait(0.5)
-    through, violation = joined.done(), _violated_invariant(world, 3)
-    world.execute(user, "COMMIT")
-    world.finish(joined)
-    world.finish(young)
-    with pytest.raises(RetryError):
-        world.finish(commit)
-        raise RetryError("it was not wounded")
-    return through, violation
-
-
-@WHOLE_LEASES
-def test_d6_catalog_lease_acquisition_inherits_the_priority_of_the_oldest_waiting_transaction(
-    world: LeaseWorld,
-) -> None:
-    assert _older_txn_joins_blocked_acquisition(world) == (True, "")
-
-
-@WHOLE_LEASES
-def test_d6_without_priority_inheritance_an_older_transaction_waits_behind_younger_ddl(build: Build) -> None:
-    assert _older_txn_joins_blocked_acquisition(build("D6")) == (False, "catalog leases, invariant 3")
-
-
 def _lease_number(leases: NodeLeases) -> int:
     """Return the sequence number of the node's current catalog lease."""
     assert leases._table.current is not None
@@ -452,7 +400,6 @@ def _is_committing(world: LeaseWorld, number: int) -> bool:
     return any(attempt.state.is_sealed for attempt in attempts)
 
 
-@WHOLE_LEASES
 def test_d6_catalog_lease_acquisition_replaced_during_its_commit_is_not_retried(world: LeaseWorld) -> None:
     """Node 3 is cut off from the network while it commits the acquisition of a catalog lease that transaction A needs.
 
@@ -464,7 +411,7 @@ def test_d6_catalog_lease_acquisition_replaced_during_its_commit_is_not_retried(
     world.execute(older, "BEGIN")
     world.execute(younger, "BEGIN")
     number = _lease_number(leases)
-    world.at(1, "ALTER TABLE t ADD COLUMN w INT DEFAULT 5")
+    leases._table.current = None
     waits = world.start(younger.execute("SELECT k FROM t"))
     while not _is_committing(world, 3):
         assert not waits.done()
@@ -485,8 +432,7 @@ def test_d6_catalog_lease_of_an_older_idle_transaction_is_renewed_while_ddl_wait
 ) -> None:
     """An idle transaction stays usable for as long as younger DDL waits for it, whichever node the DDL runs on.
 
-    The transaction's node keeps renewing the catalog lease that the DDL revoked, using the priority of the node's
-    oldest transaction. The renewal aborts the younger DDL transaction (wound-wait), which retries and waits again.
+    The transaction's node keeps renewing its catalog lease, because the DDL has not locked the version row yet.
     """
     older = world.connect(gateway)
     world.execute(older, "BEGIN", "INSERT INTO t VALUES (2, 20)")
@@ -500,20 +446,6 @@ def test_d6_catalog_lease_of_an_older_idle_transaction_is_renewed_while_ddl_wait
     world.finish(alter)
     assert world.at(3, "SELECT count(*) FROM t") == [(2,)]
     assert world.at(2, "SELECT count(w) FROM t") == [(0,)]
-
-
-@WHOLE_LEASES
-def test_d6_ddl_in_a_transaction_block_gets_a_retry_error_if_an_older_transaction_stays_open(
-    world: LeaseWorld,
-) -> None:
-    older, ddl = world.connect(2), world.connect(1)
-    world.execute(older, "BEGIN", "SELECT k FROM t WHERE k = 1")
-    world.execute(ddl, "BEGIN", "CREATE TABLE u (k INT PRIMARY KEY)")
-    with pytest.raises(RetryError):
-        world.execute(ddl, "COMMIT")
-    world.execute(older, "UPDATE t SET v = 11 WHERE k = 1", "COMMIT")
-    world.execute(ddl, "BEGIN", "CREATE TABLE u (k INT PRIMARY KEY)", "COMMIT")
-    assert world.at(3, "SELECT v FROM t") == [(11,)]
 
 
 def test_d6_reads_proceed_while_ddl_waits_for_an_idle_transaction(world: LeaseWorld) -> None:
@@ -532,7 +464,7 @@ def test_d6_reads_proceed_while_ddl_waits_for_an_idle_transaction(world: LeaseWo
 def test_lock_timeout_limits_how_long_ddl_waits_for_an_idle_transaction(world: LeaseWorld) -> None:
     older, ddl = world.connect(2), world.connect(1)
     world.execute(older, "BEGIN", "SELECT k FROM t WHERE k = 1")
-    for timeout_s in (1, 10):  # Time out before and after the DDL is first wounded.
+    for timeout_s in (1, 10):
         world.execute(ddl, f"SET lock_timeout = '{timeout_s}s'")
         before_us = world.loop.now_us
         with pytest.raises(LockTimeoutError):

@@ -19,7 +19,6 @@ from txndb.cluster.catalogleases.messages import ChangeNotice, decode_message, e
 from txndb.cluster.catalogleases.rows import LeaseRow
 from txndb.errors import RetryError, SqlError
 from txndb.primitives.ids import NodeId, Timestamp
-from txndb.releases.versions import Since
 from txndb.sim.nemesis import both
 from txndb.sql.catalog import store
 from txndb.sql.catalog.descriptors import DEFAULTDB_ID
@@ -329,30 +328,6 @@ def test_d10_catalog_function_called_through_a_view_sees_the_newest_catalog(worl
     world.execute(asker, "BEGIN READ ONLY", "SELECT 1")
     _run_without_waiting(world, 1, "CREATE TABLE late (k INT)", "GRANT SELECT ON other TO ann")
     assert world.execute(asker, "SELECT found FROM asks") == [(True,)]
-
-
-def test_d9_ddl_is_correct_while_nodes_disagree_on_the_cluster_version(
-    world: LeaseWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """During an upgrade, successive schema changes may use either of two DDL protocols.
-
-    The old protocol revokes whole catalog leases, and the new one invalidates only the changed objects. Transactions
-    must see the right schema under any mix of the two.
-    """
-    reader = world.connect(3)
-    for turn in range(6):
-        monkeypatch.setattr(Since, "CATALOG_READ_SETS", 2 + turn % 2)
-        world.execute(reader, "BEGIN READ ONLY", "SELECT k FROM t")
-        writers = [world.connect(number) for number in (1, 2, 3)]
-        for writer in writers:
-            world.execute(writer, "BEGIN")
-        world.at(1 + turn % 3, f"ALTER TABLE other ADD COLUMN w{turn} INT DEFAULT {turn}", "TRUNCATE t")
-        for number, writer in enumerate(writers, 1):
-            world.execute(writer, f"INSERT INTO t VALUES ({number}, {turn})", "COMMIT")
-            assert world.at(number, f"SELECT w{turn} FROM other") == [(turn,)]
-            world.node(number).validate()
-        world.execute(reader, "COMMIT")
-        assert world.at(2, "SELECT k, v FROM t") == [(number, turn) for number in (1, 2, 3)]
 
 
 def _insert_during_truncate(world: LeaseWorld) -> list[tuple[int, ...]]:

@@ -7,7 +7,6 @@ import pytest
 from tests.support.cluster.clients import OK, POSTGRES_18, WAITS, Client
 from tests.support.cluster.lease_world import dispose_worlds, leased
 from txndb.primitives.ids import make_timestamp
-from txndb.releases.versions import Since
 from txndb.sql.executor import exclusion
 
 LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
@@ -79,13 +78,6 @@ def test_overlapping_booking_waits_at_every_level(levels):
     one, other = begin(world_with(PER_ROOM), levels)
     one.do(book("[1,5)"))
     assert outcome_behind(one, other, book("[4,6)")) == "23P01"
-
-
-def test_bookings_queue_before_the_cluster_has_guards():
-    one, other = begin(world_with(PER_ROOM, binary_version=Since.GUARDS - 1))
-    one.do(book("[1,5)"))
-    assert outcome_behind(one, other, book("[7,9)")) == OK
-    other.do("COMMIT")
 
 
 @pytest.mark.parametrize("older_call", [0, 1])
@@ -202,14 +194,6 @@ def test_removal_of_a_period_waits_for_the_deletion_of_its_child():
     one, other = begin(world_with(TEMPORAL, VISIT, book("[1,5)"), visit("[2,3)")))
     one.do("DELETE FROM visit")
     assert outcome_behind(one, other, "DELETE FROM stay") == OK
-
-
-def test_removal_of_a_period_waits_for_all_children_beside_an_older_release():
-    one, other = begin(
-        world_with(TEMPORAL, VISIT, book("[1,5)"), book("[5,6)"), binary_version=Since.PERIOD_LOCKS - 1)
-    )
-    one.do(visit("[2,3)"))
-    assert outcome_behind(one, other, "DELETE FROM stay WHERE days = '[5,6)'") == OK
 
 
 def test_uncommitted_foreign_key_with_a_period_keeps_its_parents():

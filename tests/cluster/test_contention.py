@@ -12,7 +12,6 @@ import pytest
 
 from tests.support.cluster.lease_world import NODES, LeaseWorld, dispose_worlds
 from txndb.errors import RetryError
-from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.sim.clients import SimConnection
 
 CLIENTS, TURNS = 8, 4
@@ -24,9 +23,9 @@ def _disposed() -> Iterator[None]:
     dispose_worlds()
 
 
-def accounts(*, apart: bool, version: int = BINARY_VERSION) -> LeaseWorld:
+def accounts(*, apart: bool) -> LeaseWorld:
     """Return a cluster with a table of three rows. With `apart`, each row is in its own range."""
-    world = LeaseWorld(binary_version=version)
+    world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k INT PRIMARY KEY, v INT)", "INSERT INTO t VALUES (0, 0), (1, 0), (2, 0)")
     if apart:
         world.at(1, "ALTER TABLE t SPLIT AT VALUES (1), (2)")
@@ -56,16 +55,13 @@ def count_aborts(world: LeaseWorld, statements: Callable[[int], list[str]], node
     return sum(map(world.finish, [world.start(client(*each)) for each in enumerate(sessions)]))
 
 
-@pytest.mark.parametrize("version", [BINARY_VERSION, Since.WOUND_AFTER_GRACE - 1])
-def test_inserting_a_child_row_then_updating_its_parent_row_aborts_only_at_old_cluster_versions(
-    version: int,
-) -> None:
-    world = accounts(apart=True, version=version)
+def test_inserting_a_child_row_then_updating_its_parent_row_never_aborts() -> None:
+    world = accounts(apart=True)
     world.at(1, "CREATE TABLE child (parent INT REFERENCES t)")
     aborts = count_aborts(world, lambda _: ["INSERT INTO child VALUES (1)", add(1)])
-    assert (aborts == 0) == (version == BINARY_VERSION)
+    assert aborts == 0
     assert world.at(2, "SELECT v, (SELECT count(*) FROM child) FROM t WHERE k = 1") == [
-        (CLIENTS * TURNS - aborts,) * 2
+        (CLIENTS * TURNS,) * 2
     ]
 
 

@@ -10,9 +10,7 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
 from txndb.errors import TxndbError
-from txndb.releases.versions import Since
 from txndb.sim.clients import SimConnection
-from txndb.sql.session.advisory.table import WAITS
 
 LOCK = "SELECT pg_advisory_xact_lock(1)"
 WRITE = "UPDATE t SET v = 5 WHERE k = 1"
@@ -63,11 +61,8 @@ def test_function_can_catch_the_deadlock_of_its_advisory_lock() -> None:
     assert outcomes(world, start(world, older, catching), start(world, younger, WRITE)) == ["", ""]
 
 
-@pytest.mark.parametrize("version", [Since.SURVEYED_DEADLOCKS - 1, Since.SURVEYED_DEADLOCKS])
-def test_deadlock_of_advisory_locks_has_one_victim_and_waits_are_stored_only_for_older_nodes(
-    version: int,
-) -> None:
-    world = leased(binary_version=version)
+def test_deadlock_of_advisory_locks_has_one_victim() -> None:
+    world = leased()
     sessions = [world.connect(number) for number in (1, 2, 3)]
     for number, session in enumerate(sessions):
         world.execute(session, "BEGIN", f"SELECT pg_advisory_xact_lock({number})")
@@ -75,13 +70,7 @@ def test_deadlock_of_advisory_locks_has_one_victim_and_waits_are_stored_only_for
         start(world, one, f"SELECT pg_advisory_xact_lock({(n + 1) % 3})") for n, one in enumerate(sessions)
     ]
 
-    async def count_stored_waits() -> int:
-        return sum([len(page) async for page in world.node(1).snapshot().scan(WAITS, WAITS + b"\xff")])
-
-    world.wait(0.5)
-    assert world.run(count_stored_waits()) == 3 * (version < Since.SURVEYED_DEADLOCKS)
     assert outcomes(world, *tasks) == ["", "", "40P01"]
-    assert world.run(count_stored_waits()) == 0
 
 
 def test_ddl_under_an_advisory_lock_is_no_deadlock_with_an_older_waiter_that_does_not_use_its_table() -> None:

@@ -10,7 +10,6 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld, leased
 from txndb.errors import TxndbError
-from txndb.releases.versions import Since
 from txndb.resources.limits import EXPORTED_SNAPSHOTS_MAX
 from txndb.sql.backup.protected_timestamps import read_protected_timestamps
 from txndb.tools.localcluster import LocalCluster
@@ -77,14 +76,6 @@ def test_parent_row_delete_with_foreign_keys_disabled_still_waits_for_a_child_in
     assert not deleting.done()
     world.execute(inserter, "COMMIT")
     assert world.finish(deleting).tag == "DELETE 1"
-
-
-def test_old_cluster_version_cannot_disable_foreign_keys_or_export_snapshots() -> None:
-    world = LeaseWorld(binary_version=Since.DISABLED_FOREIGN_KEYS - 1)
-    connection = world.connect(1)
-    world.execute(connection, *PARENT_AND_CHILD, "ALTER TABLE c DISABLE TRIGGER ALL")
-    assert sqlstate_of(world, connection, "INSERT INTO c VALUES (2)") == "23503"
-    assert sqlstate_of(world, connection, EXPORT) == "0A000"
 
 
 @pytest.mark.process

@@ -10,7 +10,6 @@ from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.policy import ClusterSettings, Policy
 from txndb.encoding.keys import KEY_MAX, TABLES, data_span
 from txndb.errors import DiskFullError, SnapshotTooOldError, TxndbError
-from txndb.releases.versions import Since
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sim.machine import process
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, ProtectedTimestamps
@@ -139,16 +138,6 @@ def test_advisory_locks_count_toward_the_share_of_the_reserve(monkeypatch) -> No
     world.at(1, "SET SESSION AUTHORIZATION boss", *locks)
     _fill_disks(world, 4 * LOG_ROOM_BYTES_MIN)
     world.execute(session, *locks)
-
-
-def test_older_cluster_version_has_no_reserve_because_its_followers_would_drop_the_entry() -> None:
-    world = _world(binary_version=Since.DISK_RESERVE - 1)
-    world.at(1, "DROP TABLE lower")
-    _fill_disks(world)
-    with pytest.raises(DiskFullError):
-        world.at(1, "DROP TABLE junk")
-    with pytest.raises(TxndbError, match="cluster version"):
-        world.at(1, PURGE)
 
 
 @pytest.mark.parametrize(

@@ -3,11 +3,9 @@
 import pytest
 
 from tests.support.cluster.columnar import forced, on_columns
-from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.cluster.placement_world import PlaceWorld
 from tests.support.replication import consumer
 from txndb.encoding.keys import decode_group_prefix
-from txndb.errors import TxndbError
 
 SCHEMA = (
     "CREATE TABLESPACE shop WITH (bucket_count = 4)",
@@ -135,8 +133,3 @@ def test_statistics_count_all_buckets():
     assert world.sql(
         "SELECT reltuples, pg_relation_size(oid) > 0 FROM pg_class WHERE relname = 'orders'"
     ) == [(24, True)]
-
-
-def test_groups_need_cluster_version_15():
-    with pytest.raises(TxndbError, match="tablespaces cannot be created before"):
-        LeaseWorld(binary_version=14).at(1, SCHEMA[0])

@@ -14,7 +14,6 @@ from txndb.encoding.keys import TABLES
 from txndb.errors import RetryError, UnavailableError
 from txndb.ranges import api, handover
 from txndb.ranges.replica import Replica
-from txndb.releases.versions import Since
 from txndb.sim.machine.network import NetworkOptions
 from txndb.txn.commit import write_set
 
@@ -90,18 +89,14 @@ def test_L4_large_lock_table_is_handed_over_in_pieces(stops):
     assert not any(world.node(number).handovers.are_pending for number in (2, 3))
 
 
-@pytest.mark.parametrize("cause", ["lost piece", "old cluster version"])
-def test_L4_new_leader_uses_no_lock_of_a_table_that_it_cannot_fetch_completely(cause, monkeypatch):
-    if cause == "lost piece":
-        answer = Handovers._answer
+def test_L4_new_leader_uses_no_lock_of_a_table_that_it_cannot_fetch_completely(monkeypatch):
+    answer = Handovers._answer
 
-        async def lose_third(self, request):
-            return None if request.number == 2 else await answer(self, request)
+    async def lose_third(self, request):
+        return None if request.number == 2 else await answer(self, request)
 
-        monkeypatch.setattr(Handovers, "_answer", lose_third)
-        world = _world()
-    else:
-        world = _world(binary_version=Since.HANDOVER_IN_PIECES - 1)
+    monkeypatch.setattr(Handovers, "_answer", lose_third)
+    world = _world()
     sessions = _open_transactions(world)
     world.forbid_reclaim()
     world.run(_transfer(world))

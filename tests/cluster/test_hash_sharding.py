@@ -3,7 +3,6 @@
 import pytest
 
 import txndb
-from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.sqlnode import SqlNode
 from txndb.errors import TxndbError, UnavailableError
@@ -79,8 +78,3 @@ def test_conflict_error_shows_the_key_without_its_hash_bucket():
     with pytest.raises(TxndbError) as caught:
         world.execute(younger, "COMMIT")
     assert 'table "s" key (id)=(20)' in caught.value.detail
-
-
-def test_hash_sharding_requires_cluster_version_9():
-    with pytest.raises(TxndbError, match="hash-sharded indexes cannot be created before"):
-        LeaseWorld(binary_version=8).at(1, CREATE)

@@ -127,14 +127,6 @@ def test_W2_repeated_reads_of_a_few_rows_do_not_cause_lock_escalation():
     world.execute(reader, "COMMIT")
 
 
-def test_W2_locks_do_not_escalate_in_an_older_cluster():
-    world = small_world(binary_version=11)
-    large = world.connect(2)
-    world.execute(large, "BEGIN", "UPDATE t SET v = 1")
-    assert lock_count(world) >= ROWS
-    world.execute(large, "COMMIT")
-
-
 def test_K11_large_read_committed_update_restarts_if_one_of_its_last_rows_changed_concurrently(monkeypatch):
     monkeypatch.setattr("txndb.ranges.reading.SCAN_PAGE_ROWS_MAX", 50)
     world = small_world()

@@ -7,12 +7,11 @@ from txndb.cluster.options import FirstCounters
 from txndb.primitives.ids import PROCESSES_MAX
 from txndb.primitives.metric_labels import labeled
 from txndb.ranges.descriptor import SEQUENCE_MAX
-from txndb.releases.versions import Since
 from txndb.sim.aging import AGED_COUNTERS
 
 
 def begin_with(monkeypatch, counters):
-    monkeypatch.setattr("txndb.sim.machine.process.first_counters", lambda version, is_aged: counters)
+    monkeypatch.setattr("txndb.sim.machine.process.FirstCounters", lambda: counters)
 
 
 def test_range_that_has_had_4095_replicas_replaces_a_dead_one(monkeypatch):
@@ -21,15 +20,15 @@ def test_range_that_has_had_4095_replicas_replaces_a_dead_one(monkeypatch):
     world.sql("CREATE TABLE aged AS SELECT 7")
     world.hosts[2].kill()
     world.until(lambda: all(sorted(shape.sure_nodes()) == [1, 2, 4] for shape in world.node(1).descriptors()))
-    assert world.node(1).descriptors()[0].next_sequence > SEQUENCE_MAX + 2
+    assert world.node(1).descriptors()[0].next_sequence > 4095 + 2
     world.restart(4)
     world.hosts[0].kill()
     assert world.at(4, "TABLE aged") == [(7,)]
 
 
-def test_metric_shows_that_an_older_cluster_runs_short_of_replica_ids(monkeypatch):
-    begin_with(monkeypatch, FirstCounters(replica_sequence=3000))
-    world = LeaseWorld(started=1, binary_version=Since.LONG_REPLICA_IDS - 1)
+def test_metric_shows_that_a_cluster_runs_short_of_replica_ids(monkeypatch):
+    begin_with(monkeypatch, FirstCounters(replica_sequence=SEQUENCE_MAX * 3 // 4))
+    world = LeaseWorld(started=1)
     alerts = [
         name
         for name, share in lifetime_metrics(world.node(1), world.node(1).placement.store_pool.tally).items()

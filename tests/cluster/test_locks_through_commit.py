@@ -10,7 +10,6 @@ from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 from txndb.errors import RetryError
 from txndb.ranges import api
 from txndb.ranges.lockitems import existence_key_of
-from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.txn.commit import write_set
 from txndb.txn.state import CommitProtocol
 
@@ -24,8 +23,8 @@ LAST_KEY = b"\xf0"
 SMALL_WRITE = "INSERT INTO archive VALUES (1, 'x')"
 
 
-def make_world(binary_version=BINARY_VERSION):
-    world = LeaseWorld(binary_version=binary_version, watched=True)
+def make_world():
+    world = LeaseWorld(watched=True)
     world.at(
         1,
         "CREATE TABLE parent (k int PRIMARY KEY, is_open bool)",
@@ -59,9 +58,8 @@ def lose_unprepared_locks(world):
     world.wait(2.5)
 
 
-@pytest.mark.parametrize("version", [Since.CARRIED_LOCKS - 1, BINARY_VERSION])
-def test_small_commit_blocks_children_until_its_timestamp(version):
-    world = make_world(version)
+def test_small_commit_blocks_children_until_its_timestamp():
+    world = make_world()
     world.run(
         world.node(3).sender.send(
             LAST_KEY, api.TransferLease(LAST_KEY, 3), world.node(3).sender.deadline_us()
@@ -73,13 +71,12 @@ def test_small_commit_blocks_children_until_its_timestamp(version):
     late_prepare = world.hold_requests(2, writes_archive)
     assert closer.send("COMMIT", within_s=0.1) == WAITS
     lose_unprepared_locks(world)
-    is_carried = version >= Since.CARRIED_LOCKS
-    assert child.send("INSERT INTO child VALUES (1)", "COMMIT") == (WAITS if is_carried else OK)
+    assert child.send("INSERT INTO child VALUES (1)", "COMMIT") == WAITS
     world.at(3, "TABLE archive")  # The read pushes the commit timestamp.
     late_prepare.set()
-    assert (closer.outcome(5), child.outcome(5)) == (OK if is_carried else "40001", OK)
+    assert (closer.outcome(5), child.outcome(5)) == (OK, OK)
     assert world.promises.locks.violations() == []
-    assert (protocol.protocol is CommitProtocol.PARALLEL) == is_carried
+    assert protocol.protocol is CommitProtocol.PARALLEL
 
 
 def test_large_commit_fails_if_a_child_has_passed_it(monkeypatch):

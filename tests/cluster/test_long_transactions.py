@@ -11,12 +11,10 @@ import asyncio
 import pytest
 
 from tests.support.cluster.lease_world import LEASE_US, LeaseWorld
-from txndb.errors import RetryError
-from txndb.releases.versions import Since
 from txndb.resources.limits import OUTCOME_TTLS_MAX
 from txndb.sim.clients import SimConnection
 from txndb.sim.machine.network import NetworkOptions
-from txndb.txn.commit import committer, write_set
+from txndb.txn.commit import write_set
 
 ROWS = 100
 
@@ -146,16 +144,3 @@ def test_M6_long_transactions_commit_to_ranges_in_which_they_held_no_lock(world:
     )
     assert world.at(1, counts) == [(1, 1, 2)]
     assert world.at(2, "SELECT nextval('calls')") == [(len(scripts) + 1,)]
-
-
-def test_statement_that_exceeds_the_longest_duration_of_an_old_cluster_version_is_not_repeated(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(committer, "OUTCOME_TTLS_MAX", 1)
-    world = LeaseWorld(started=1, binary_version=Since.LOCKS_WITH_COMMIT - 1)
-    ttl_s = world.node(1).options.outcome_ttl_us // 1_000_000
-    world.at(1, "CREATE TABLE t (k int PRIMARY KEY)")
-    with pytest.raises(RetryError, match="run for too long"):
-        connection = SimConnection(world.hosts[0], 2 * ttl_s * 1_000_000)
-        world.run(connection.open())
-        world.run(connection.execute(f"INSERT INTO t SELECT 1 FROM pg_sleep({ttl_s + 1})"), bound_s=2 * ttl_s)

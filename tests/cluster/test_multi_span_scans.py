@@ -10,7 +10,6 @@ from tests.support.cluster.lease_world import LeaseWorld
 from txndb.errors import LockTimeoutError
 from txndb.ranges import api, reading
 from txndb.ranges.leaseholder import Leaseholder
-from txndb.releases.versions import BINARY_VERSION
 from txndb.resources.limits import SCAN_PAGE_BYTES_MAX
 from txndb.txn.api import Lock, ScanOptions
 from txndb.txn.coordinator import Transaction
@@ -23,8 +22,8 @@ def key(number):
     return b"\x20%03d" % number
 
 
-def _world(version=BINARY_VERSION):
-    world = LeaseWorld(binary_version=version)
+def _world():
+    world = LeaseWorld()
 
     async def load():
         node = world.node(1)
@@ -43,9 +42,8 @@ async def _flat(batches):
     return [one async for batch in batches for one in zip(*batch, strict=True)]
 
 
-@pytest.mark.parametrize("version", [5, BINARY_VERSION])
-def test_multi_span_scan_returns_and_locks_the_same_keys_as_separate_scans(version, monkeypatch):
-    world, rng = _world(version), random.Random(1)
+def test_multi_span_scan_returns_and_locks_the_same_keys_as_separate_scans(monkeypatch):
+    world, rng = _world(), random.Random(1)
     monkeypatch.setattr(reading, "SCAN_PAGE_ROWS_MAX", 7)
 
     async def read(spans, options, many):
@@ -78,18 +76,15 @@ def test_multi_span_scan_returns_and_locks_the_same_keys_as_separate_scans(versi
         assert world.run(read(spans, options, True)) == world.run(read(spans, options, False))
 
 
-@pytest.mark.parametrize(("version", "requests"), [(5, 30), (BINARY_VERSION, 3)])
-def test_multi_span_scan_sends_one_request_per_range_if_the_cluster_version_allows(
-    version, requests, monkeypatch
-):
-    world, seen = _world(version), []
+def test_multi_span_scan_sends_one_request_per_range(monkeypatch):
+    world, seen = _world(), []
     spans = [(key(start), key(start + 2)) for start in range(0, 300, 10)]
     view = SnapshotReads(world.node(2), None)
     world.run(_flat(view.scan_spans(spans, ScanOptions())))  # Fill the range cache.
     handle = Leaseholder.handle
     monkeypatch.setattr(Leaseholder, "handle", lambda *args: seen.append(args[1]) or handle(*args))
     assert len(world.run(_flat(view.scan_spans(spans, ScanOptions())))) == 30
-    assert sum(isinstance(one, api.SnapshotScan) and one.start >= key(0) for one in seen) == requests
+    assert sum(isinstance(one, api.SnapshotScan) and one.start >= key(0) for one in seen) == 3
 
 
 def test_multi_span_scan_locks_empty_spans_but_not_the_gaps_between_them():

@@ -8,9 +8,6 @@ from tests.support.cluster.ordered_sequences import NEXT, OrderedWorld
 from txndb.cluster.wire.messages import SequenceRequest, SequenceResponse
 from txndb.errors import TxndbError
 from txndb.releases.versions import BINARY_VERSION, Since
-from txndb.sim.canaries.scenes import Scene
-from txndb.sim.machine.process import node_parts
-from txndb.sim.world import World
 
 UNORDERED = "SET txndb.ordered_sequences = off"
 
@@ -179,14 +176,6 @@ def test_order_begins_with_the_cluster_version():
         world.restart(node)
     world._until(lambda: all(world.node(node).version_in_use == BINARY_VERSION for node in (1, 2, 3)))
     assert world.draw(3, 2, 1) == [193, 194, 195]
-
-
-def test_simulator_checks_the_order_from_the_end_of_a_rolling_upgrade():
-    scene = Scene("ordered-ids", "upgrade", first_version=Since.ORDERED_SEQUENCES - 1, seconds=8.0, clients=3)
-    world = World(scene.options(1), node_parts())
-    assert world.run().violation == ""
-    promises = [op.value for op in world.history.ops if op.type == "invoke"]
-    assert promises[0] is None and "ordered" in promises
 
 
 def test_call_does_not_use_a_response_that_was_requested_before_it_began():

@@ -7,7 +7,6 @@ import pytest
 from tests.support.cluster.clients import OK, POSTGRES_18, WAITS, Client
 from tests.support.cluster.lease_world import dispose_worlds, leased
 from txndb.encoding.keys import table_prefix
-from txndb.releases.versions import Since
 from txndb.sql.executor import partition_locks
 from txndb.sql.executor.constraints import foreign_keys
 from txndb.sql.executor.operators import locking_scan
@@ -90,7 +89,7 @@ def test_check_and_removal_wait_for_each_other_at_every_stage_of_an_upgrade(monk
 
 
 @pytest.mark.parametrize("key", KEYS)
-def test_partitioned_table_is_locked_only_by_transactions_that_began_before_version_22(monkeypatch, key):
+def test_partitioned_table_is_not_locked_for_a_foreign_key(key):
     world = world_with(key)
     [(people_id,)] = world.at(1, "SELECT 'people'::regclass::int")
     client = Client(world, 2)
@@ -104,6 +103,3 @@ def test_partitioned_table_is_locked_only_by_transactions_that_began_before_vers
 
     for statement in (INSERT, *REMOVALS):
         assert not locks_of_people(BEGIN, statement)
-        with monkeypatch.context() as patch:
-            patch.setattr(Since, "PARTITION_LOCKS", Since.PARTITION_LOCKS + 1)
-            assert locks_of_people(BEGIN, statement)

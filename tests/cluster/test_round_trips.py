@@ -11,16 +11,15 @@ from tests.support.cluster.lease_world import LeaseWorld
 from txndb.encoding.keys import TABLES
 from txndb.errors import TxndbError
 from txndb.ranges import api
-from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.txn.routing import Sender
 
 READ_COMMITTED = "BEGIN ISOLATION LEVEL READ COMMITTED"
 both_levels = pytest.mark.parametrize("begin", ["BEGIN", READ_COMMITTED])
 
 
-def shop(binary_version=BINARY_VERSION):
+def shop():
     """Return a cluster whose tables span four ranges, and two sessions on nodes that hold no lease."""
-    world = LeaseWorld(binary_version=binary_version)
+    world = LeaseWorld()
     world.at(
         1,
         "CREATE TABLE parents (k int PRIMARY KEY, v int)",
@@ -128,9 +127,8 @@ def test_cascades_that_run_row_by_row_need_no_round_trip_for_each_parent(begin, 
     assert world.execute(session, "COMMIT", "SELECT count(*) FROM notes") == [(0,)]
 
 
-@pytest.mark.parametrize("version", [Since.PREFETCH - 1, BINARY_VERSION])
-def test_read_committed_neither_locks_nor_waits_for_a_row_that_does_not_match(version):
-    world, first, second = shop(version)
+def test_read_committed_neither_locks_nor_waits_for_a_row_that_does_not_match():
+    world, first, second = shop()
     misses = ("UPDATE parents SET v = 1 WHERE k = 1 AND v = 9", "UPDATE parents SET v = 1 WHERE k = 99")
     world.execute(first, READ_COMMITTED, *misses)
     world.run(first.pipeline("UPDATE parents SET v = 1 WHERE k = $1", [(2,), (99,)]))

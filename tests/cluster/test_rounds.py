@@ -9,7 +9,6 @@ import pytest
 from tests.support.cluster.clocks import seconds_taken
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.ranges import api
-from txndb.releases.versions import Since
 from txndb.txn import rounds
 
 TRANSFER = "BEGIN; UPDATE t SET v = v - 1 WHERE k = {}; UPDATE t SET v = v + 1 WHERE k = {}; COMMIT"
@@ -132,13 +131,6 @@ def test_only_frequent_commits_that_nobody_waits_for_use_rounds(long_rounds):
     bank.execute(bank.other, "TABLE t")
     for row in range(2 * rounds.SAMPLE_COMMITS):
         bank.transfer(row)
-    assert bank.prepared_count() == 0
-
-
-def test_nothing_is_deferred_while_a_leaseholder_may_not_hurry_it(long_rounds, monkeypatch):
-    bank = Bank(binary_version=Since.SETTLING_IN_ROUNDS - 1)
-    monkeypatch.setattr(rounds.Rounds, "admit_commit", lambda self: True)
-    bank.transfer(1)
     assert bank.prepared_count() == 0
 
 

@@ -3,7 +3,6 @@
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.releases.versions import Since
 from txndb.sql.statistics import sampling
 from txndb.storage import extents
 from txndb.txn.reads.snapshots import SnapshotReads
@@ -97,9 +96,3 @@ def test_count_of_a_large_table_follows_its_changes_without_a_scan(world, monkey
     counted = world.run(statistics.count(reading, reading.catalog.table(100, "t")))
     assert (counted.size.rows, counted.size.ranges) == (ROWS - 1000, 2)
     assert len(counted_spans) <= 3
-
-
-def test_table_is_scanned_at_an_old_cluster_version(monkeypatch, read_bytes):
-    world = loaded_world(monkeypatch, 2000, binary_version=Since.EXTENTS - 1)
-    found = analyze(world)
-    assert found.rows == 2000 and sum(read_bytes) >= 2000 * found.row_bytes

@@ -7,7 +7,6 @@ import pytest
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 from txndb.encoding.keys import STATISTICS
 from txndb.errors import SnapshotTooOldError, TxndbError
-from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.resources.scheduler import Scheduler
 from txndb.sql.statistics import service
 
@@ -15,8 +14,8 @@ FILL = "INSERT INTO t SELECT g, g % 5 FROM generate_series({}, {}) g"
 
 
 @pytest.fixture
-def world(request):
-    cluster = LeaseWorld(binary_version=getattr(request, "param", BINARY_VERSION))
+def world():
+    cluster = LeaseWorld()
     cluster.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)")
     yield cluster
     dispose_worlds()
@@ -122,17 +121,6 @@ def test_a_restored_table_is_analyzed(world):
     world.at(1, "RESTORE TABLE t FROM LATEST IN '/backups'")
     world.wait(3)
     assert counters(world, 2, "n_live_tup, autoanalyze_count") == (100, 1)
-
-
-@pytest.mark.parametrize("world", [Since.STATISTICS - 1], indirect=True)
-def test_table_statistics_are_local_to_each_node_at_an_old_cluster_version(world):
-    world.at(1, "ALTER TABLE t SET (autovacuum_enabled = off)", FILL.format(1, 300), "ANALYZE t")
-    planner_stats(world, 2)
-    world.wait(3)
-    assert planner_stats(world, 1).columns and not planner_stats(world, 2).columns
-    assert planner_stats(world, 2).rows == 300 and not stored_keys(world)
-    with pytest.raises(TxndbError, match="before all members"):
-        world.at(1, "CREATE EXTENSION pg_stat_statements")
 
 
 def test_pg_stat_statements_sums_the_counters_of_all_nodes(world):

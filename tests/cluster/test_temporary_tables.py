@@ -8,7 +8,6 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
 from txndb.errors import RetryError, TxndbError
-from txndb.releases.versions import Since
 from txndb.sim.clients import SimConnection
 
 TEMPORARY_TABLES = "SELECT relname FROM pg_class WHERE relpersistence = 't' AND relkind = 'r'"
@@ -26,11 +25,8 @@ def code_of(world: LeaseWorld, connection: SimConnection, sql: str) -> str:
     return raised.value.code
 
 
-@pytest.mark.parametrize("version", [Since.PRIVATE_DDL - 1, Since.PRIVATE_DDL])
-def test_temporary_objects_need_no_message_to_another_lease_holder(
-    version: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    world = leased(binary_version=version)
+def test_temporary_objects_need_no_message_to_another_lease_holder(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = leased()
     session = world.connect(1)
     leases = world.node(2).sql.leases
     messages = []
@@ -50,7 +46,7 @@ def test_temporary_objects_need_no_message_to_another_lease_holder(
     assert world.execute(session, "SELECT w FROM a WHERE v = 7") == [(3,)]
     world.execute(session, "TRUNCATE a", "DROP VIEW b", "DISCARD TEMP")
     assert world.execute(session, TEMPORARY_TABLES) == []
-    assert bool(messages) == (version < Since.PRIVATE_DDL)
+    assert not messages
 
 
 def test_temporary_tables_wait_neither_for_a_killed_node_nor_for_the_own_node_s_last_process() -> None:

@@ -11,7 +11,6 @@ from tests.support.cluster.clients import POSTGRES_18
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
 from txndb.errors import RetryError, SqlError, TxndbError
 from txndb.ranges import contention
-from txndb.releases.versions import Since
 from txndb.sim.clients import SimConnection
 from txndb.sql.catalog.activity import Connection
 from txndb.sql.session.api import Notice
@@ -186,15 +185,15 @@ def test_contention_table_hides_the_statements_of_other_roles_from_an_unprivileg
         world.at(1, "SET ROLE ann", "TABLE txndb_internal.nodes")
 
 
-def test_contention_table_is_limited_in_size_and_age_and_is_per_node_at_an_old_cluster_version(
+def test_contention_table_is_limited_in_size_and_age(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    world = LeaseWorld(binary_version=Since.CONTENTION - 1)
+    world = LeaseWorld()
     for table_id in range(contention.CONFLICTS_MAX + 5):
         world.node(1).contention.count_abort(contention.Conflict(table_id, 0, 0))
     summary = "SELECT count(*), min(table_id::int) FROM txndb_internal.contention"
     assert world.at(1, summary) == [(contention.CONFLICTS_MAX, 5)]
-    assert world.at(2, summary) == [(0, None)]
+    assert world.at(2, summary) == [(contention.CONFLICTS_MAX, 5)]
     monkeypatch.setattr(contention, "REMEMBERED_US", 1000)
     assert world.at(1, summary) == [(0, None)]
 

@@ -11,7 +11,6 @@ import pytest
 
 from tests.support.cluster.lease_world import LEASE_US, LeaseWorld, dispose_worlds
 from txndb.errors import LockTimeoutError, RetryError, SqlError
-from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.sim.clients import SimConnection
 from txndb.txn.locks import yielding
 
@@ -29,9 +28,9 @@ def _disposed() -> Iterator[None]:
     dispose_worlds()
 
 
-def two_tables(version: int = BINARY_VERSION) -> LeaseWorld:
+def two_tables() -> LeaseWorld:
     """Return a cluster with the single-row tables `a` and `b`, in separate ranges whose leaseholder is node 1."""
-    world = LeaseWorld(binary_version=version)
+    world = LeaseWorld()
     for table in "ab":
         world.at(1, f"CREATE TABLE {table} (k INT PRIMARY KEY, v INT)", f"INSERT INTO {table} VALUES (1, 0)")
     world.at(1, "ALTER TABLE b SPLIT AT VALUES (0)")
@@ -80,13 +79,10 @@ def test_oldest_reader_keeps_its_locks_by_default() -> None:
     world.execute(reader, WRITE_A, "COMMIT")
 
 
-@pytest.mark.parametrize(("version", "setting"), [(Since.READERS_YIELD - 1, 100), (BINARY_VERSION, -1)])
-def test_reader_is_wounded_at_an_old_cluster_version_or_if_yielding_locks_is_disabled(
-    version: int, setting: int
-) -> None:
-    world = two_tables(version=version)
+def test_reader_is_wounded_if_yielding_locks_is_disabled() -> None:
+    world = two_tables()
     writer = session(world, 3, "BEGIN")
-    reader = session(world, 2, f"SET txndb.reader_yield_after = {setting}", "BEGIN", READ_A)
+    reader = session(world, 2, "SET txndb.reader_yield_after = -1", "BEGIN", READ_A)
     assert 1 <= seconds_for(world, writer, WRITE_A) < 1.1
     with pytest.raises(RetryError):
         world.execute(reader, "COMMIT")

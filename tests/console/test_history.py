@@ -11,7 +11,6 @@ from tests.support.cluster.lease_world import dispose_worlds
 from tests.support.console import ConsoleWorld, MemoryFiles
 from txndb.console.history import SAMPLE_LAYOUTS, WORKLOAD_LAYOUTS, History, Period, Sample
 from txndb.console.rings import PAGE_BYTES_MAX, Layout, Ring, RingSaver
-from txndb.releases.versions import Since
 from txndb.server.disk.history_files import HistoryFiles
 from txndb.sql.catalog.activity import StatementFilter, StatementKey
 from txndb.sql.session.shared.statement_stats import KINDS_MAX, Statements
@@ -189,15 +188,3 @@ def test_long_charts_have_every_point_after_more_than_a_turn_of_the_rings():
         world.consoles[1].history.add_sample(9, Sample(end_us, 300, [600], 0, 0, 0, 0, 0, 0, 0))
     for window, points in (("6h", 72), ("1d", 144), ("7d", 168)):
         assert world.lines("Statements", window=window, by="node")["node 9"] == ["2"] * points
-
-
-@pytest.mark.breadth(reason="The older form of the statistics changes no more.")
-def test_statements_cover_the_uptime_until_the_cluster_is_upgraded(monkeypatch):
-    world = ConsoleWorld()
-    monkeypatch.setattr(
-        "txndb.console.statements.Since", type("Later", (), {"STATEMENT_HISTORY": Since.CRON + 99})
-    )
-    world.record(2, 7, 1000)
-    assert re.search(
-        r"Until the cluster is upgraded.* / SELECT \| 7 \|", world.text("statements", search="select")
-    )

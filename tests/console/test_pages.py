@@ -151,15 +151,14 @@ def test_console_lists_running_and_finished_index_build_jobs():
     assert re.search(r"last read at .*Finished \(3\)", world.text("jobs"))
 
 
-def test_console_works_when_a_node_runs_an_earlier_release_and_when_quorum_is_lost():
-    world = ConsoleWorld(ranges=2, older=[1])
-    assert "Missing: the figures of node 1 (older version)." in world.text("overview")
+def test_console_works_when_quorum_is_lost():
+    world = ConsoleWorld(ranges=2)
     assert "t | defaultdb.public | healthy | 2 |" in world.text("tables")
-    for host in world.hosts[::2]:
+    for host in world.hosts[1:]:
         host.incarnation.pause()
     for name in PAGES:
         world.text(name, 3.1)
-    assert "node 3 (no answer) and node 1 (older version)" in world.text("statements")
+    assert "nodes 2, 3 (no answer)" in world.text("statements")
     assert "not serving" in world.text("overview")
     assert "t | defaultdb.public | no quorum | 2 |" in world.text("tables")
 

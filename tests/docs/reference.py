@@ -12,8 +12,7 @@ import click
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.sql.catalog_comparison import KNOWN
 from txndb.cluster.placement import values
-from txndb.cluster.policy import ClusterSettings, default_zone
-from txndb.releases.versions import BINARY_VERSION
+from txndb.cluster.policy import DEFAULT_ZONE, ClusterSettings
 from txndb.resources.limits import CEILINGS, NodeLimits
 from txndb.server.metrics import BY_SUBJECT, metric_type
 from txndb.shell.cli import main
@@ -255,9 +254,7 @@ def settings():
         "## Cluster settings\n\n[Data placement](../guides/placement.md#cluster-settings) explains these.",
         table(("Setting", "Default", "Values"), cluster_rows(values.SETTINGS, ClusterSettings())),
         "## Zone options\n\n[Data placement](../guides/placement.md#zones) explains these.",
-        table(
-            ("Option", "Default", "Values"), cluster_rows(values.ZONE_OPTIONS, default_zone(BINARY_VERSION))
-        ),
+        table(("Option", "Default", "Values"), cluster_rows(values.ZONE_OPTIONS, DEFAULT_ZONE)),
         "## Node limits\n\n[Limits](limits.md#node-limits) explains these values of `txndb start --limit`.",
         table(("Limit", "Default", "Can be raised"), map(limit_row, NodeLimits.__struct_fields__)),
         """## Storage parameters

@@ -17,9 +17,7 @@ INTERVAL_US = 100_000
 
 
 def process(incarnation=1):
-    support = NodeSupport(incarnation)
-    support.is_enabled = True
-    return support
+    return NodeSupport(incarnation)
 
 
 def exchange(leader, follower, now_us, round_trip_us=0):

@@ -44,12 +44,12 @@ def test_manifest_starts_nodes_and_leaves_rollouts_to_the_script(tmp_path):
     stateful_set = stateful_set_in((DIRECTORY / "txndb.yaml").read_text())
     assert stateful_set["updateStrategy"]["type"] == "OnDelete"
     first = options_of(stateful_set, tmp_path, HOSTNAME="txndb-0")
-    other = options_of(stateful_set, tmp_path, HOSTNAME="txndb-1", HOLD_VERSION="21")
+    other = options_of(stateful_set, tmp_path, HOSTNAME="txndb-1", HOLD_VERSION="22")
     assert (first["init"], first["hold_version"], other["init"], other["hold_version"]) == (
         True,
         None,
         False,
-        21,
+        22,
     )
     assert RELEASE.startswith(yaml.safe_load((DIRECTORY / "chart/Chart.yaml").read_text())["version"])
 

@@ -46,7 +46,6 @@ def conditions_at(at_s: float, *seen: tuple[Condition, int]) -> Conditions:
         (STOPPING, [FAULT, (Condition.ENDED, 1)], True),
         (SCHEMA_CHANGED, [FAULT, (Condition.ENDED, 1)], False),
         (SCHEMA_CHANGED, [FAULT], False),
-        (SCHEMA_CHANGED, [(Condition.OLD_VERSION, 0)], True),
         ("40P01: deadlock detected", [FAULT, (Condition.SILENT, 1)], False),
         ("closed: connection reset", [FAULT, (Condition.ENDED, 1)], True),
         ("closed: connection reset", [FAULT, (Condition.ENDED, 2)], False),

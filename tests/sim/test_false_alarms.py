@@ -94,7 +94,7 @@ def test_node_of_a_job_is_resumed_even_if_the_others_have_no_quorum():
 def test_deletion_of_a_dropped_table_may_outlast_the_bound_for_coming_to_rest(monkeypatch):
     monkeypatch.setattr("txndb.sim.world.QUIESCE_US", 3_000_000)
     monkeypatch.setattr("txndb.sql.ddl.index_data.garbage.GARBAGE_CHUNK_KEYS", 2)
-    scene = Scene("bank", seconds=0.3, first_version=6, clock=ClockOptions(error_bound_us=40_000))
+    scene = Scene("bank", seconds=0.3, clock=ClockOptions(error_bound_us=40_000))
     world = World(scene.options(1), node_parts())
     settle = world.operator.settle
 

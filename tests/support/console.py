@@ -9,7 +9,6 @@ from collections import defaultdict
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.console.console import Console
 from txndb.console.history import SAMPLE_US
-from txndb.releases.versions import Since
 
 
 class MemoryFiles:
@@ -26,22 +25,16 @@ class MemoryFiles:
 
 
 class ConsoleWorld(PlaceWorld):
-    """A simulated cluster whose nodes serve the web console.
+    """A simulated cluster whose nodes serve the web console."""
 
-    The nodes whose numbers are in `older` imitate an earlier release that has no console.
-    """
-
-    def __init__(self, *arguments, older=(), **settings):
-        self._older, self.consoles = older, {}
+    def __init__(self, *arguments, **settings):
+        self.consoles = {}
         self.files = defaultdict(MemoryFiles)
         super().__init__(*arguments, **settings)
 
     def join(self, number):
-        if number in self._older:
-            self.hosts[number - 1].binary_version = Since.CONSOLE - 1
         super().join(number)
-        if number not in self._older:
-            self.consoles[number] = self.inside(number, self._open(self.node(number)))
+        self.consoles[number] = self.inside(number, self._open(self.node(number)))
 
     async def _open(self, node):
         log = [f"2026-01-01T00:00:0{node.node}.000Z <b>hello from {node.node}"]

@@ -10,11 +10,10 @@ import asyncio
 
 import pytest
 
-from tests.support.txn.fakes import FakeGateway, Lease, at, run
+from tests.support.txn.fakes import FakeGateway, Lease, as_large_commits, at, run
 from txndb.errors import DiskFullError, OutcomeUnknownError, RetryError, UnavailableError
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
-from txndb.releases.versions import Since
 from txndb.txn import coordinator
 from txndb.txn.api import Lock
 from txndb.txn.commit import write_set
@@ -41,6 +40,7 @@ def in_parts_of_two(monkeypatch: pytest.MonkeyPatch) -> None:
 # -- failures during a commit -----------------------------------------------------------------------------------
 
 
+@as_large_commits
 def test_R5_failed_commit_aborts_every_participant_that_was_sent_a_prepare() -> None:
     """After a failed commit, the gateway must discard the prepared writes even in a range that answered with an error.
 
@@ -58,6 +58,7 @@ def test_R5_failed_commit_aborts_every_participant_that_was_sent_a_prepare() -> 
 
 
 @pytest.mark.parametrize("status", [api.OutcomeStatus.COMMITTED, api.OutcomeStatus.UNKNOWN_TOO_OLD])
+@as_large_commits
 def test_M7_prepared_writes_are_kept_unless_the_transaction_record_says_aborted(status: int) -> None:
     """Prepared writes may be discarded only if the range that records the outcome (the anchor) reports an abort.
 
@@ -89,6 +90,7 @@ def test_M7_commit_outcome_is_unknown_if_the_recovery_request_fails() -> None:
     assert not gateway.living and "Release r1" not in gateway.holders.log
 
 
+@as_large_commits
 def test_M7_commit_succeeds_if_a_prepare_request_finds_the_transaction_already_committed() -> None:
     """A one-phase commit request is rejected because the range's boundaries changed, but a duplicate of it commits.
 
@@ -116,6 +118,7 @@ def test_M6_commit_sent_once_and_rejected_as_too_old_is_a_retry_error() -> None:
     assert run(scenario).holders.log[-1] == "Release r1"
 
 
+@as_large_commits
 def test_M6_commit_decision_that_finds_no_prepare_record_on_first_send_raises_a_retry_error() -> None:
     """The request that decides a two-phase commit finds that the transaction's prepared writes are gone.
 
@@ -136,6 +139,7 @@ def test_M6_commit_decision_that_finds_no_prepare_record_on_first_send_raises_a_
 @pytest.mark.parametrize(
     ("kind", "keys", "answer"), [(api.OnePhase, [b"b"], TOO_OLD), (api.Decide, [b"b", b"p"], WOUNDED)]
 )
+@as_large_commits
 def test_M6_resent_commit_rejected_as_too_old_has_an_unknown_outcome(
     kind: type, keys: list[bytes], answer: api.Response
 ) -> None:
@@ -181,18 +185,16 @@ def test_K5_abort_releases_read_locks_even_if_the_transaction_record_is_unreacha
     assert "Release r3" in run(scenario).holders.log
 
 
-@pytest.mark.parametrize(("version", "then"), [(1, ["Decide r1"]), (2, ["FixBound r1", "Decide r1"])])
 def test_a_transaction_too_large_for_one_raft_entry_is_prepared_in_parts(
-    monkeypatch: pytest.MonkeyPatch, version: int, then: list[str]
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     in_parts_of_two(monkeypatch)
 
     async def scenario(gateway: FakeGateway) -> None:
-        gateway.version_in_use = version
         await (await write(gateway, b"b", b"c", b"d")).commit()
 
     log = run(scenario).holders.log
-    assert log[1 : 3 + len(then)] == ["Prepare r1 b,c", "Prepare r1 d", *then]
+    assert log[1:5] == ["Prepare r1 b,c", "Prepare r1 d", "FixBound r1", "Decide r1"]
 
 
 def test_prepare_requests_respect_the_raft_entry_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -356,7 +358,6 @@ def test_rollback_to_a_savepoint_undoes_only_later_writes() -> None:
 
 def test_M8_parallel_commit_waits_until_the_clock_passes_the_highest_prepare_timestamp() -> None:
     async def scenario(gateway: FakeGateway) -> None:
-        gateway.version_in_use = Since.PARALLEL_COMMITS
         txn = await write(gateway, b"b", b"p")
         gateway.holders.script(api.Prepare, 2, api.Prepared(at(900)))
         committing = asyncio.ensure_future(txn.commit())
@@ -372,7 +373,6 @@ def test_M8_parallel_commit_waits_until_the_clock_passes_the_highest_prepare_tim
 
 def test_M8_gateway_with_an_untrusted_clock_leaves_commit_wait_to_the_range_that_stores_the_outcome() -> None:
     async def scenario(gateway: FakeGateway) -> None:
-        gateway.version_in_use = Since.PARALLEL_COMMITS
         txn = await write(gateway, b"b", b"p")
 
         def distrust_clock(request: api.Prepare) -> api.Response:
@@ -389,7 +389,6 @@ def test_M8_gateway_with_an_untrusted_clock_leaves_commit_wait_to_the_range_that
 
 def test_M8_transaction_record_is_stored_with_the_contended_key() -> None:
     async def scenario(gateway: FakeGateway) -> None:
-        gateway.version_in_use = Since.PARALLEL_COMMITS
         gateway.holders.script(api.Get, 2, api.Values(b"t2", [None], Timestamp(0), waited=True))
         await (await write(gateway, b"b", b"p")).commit()
 

@@ -10,7 +10,6 @@ import pytest
 from tests.support.txn.fakes import run
 from txndb.errors import InternalError, TxndbError
 from txndb.ranges import api
-from txndb.releases.versions import BINARY_VERSION
 from txndb.sim.run import Request, run_seed
 from txndb.txn import state
 from txndb.txn.commit import write_set
@@ -27,7 +26,6 @@ def commit(reads, writes, disturb=None):
     states = []
 
     async def scenario(gateway):
-        gateway.version_in_use = BINARY_VERSION
         txn = gateway.begin()
         states.append(txn.attempt.state)
         await txn.get([key.encode() for key in reads])

@@ -10,7 +10,7 @@ import asyncio
 
 import pytest
 
-from tests.support.txn.fakes import START_US, FakeGateway, Lease, at, descriptor, run
+from tests.support.txn.fakes import START_US, FakeGateway, Lease, as_large_commits, at, descriptor, run
 from txndb.clock import Clock
 from txndb.errors import DiskFullError, LimitError, OutcomeUnknownError, RetryError, UnavailableError
 from txndb.primitives.ids import RangeId, Timestamp
@@ -56,8 +56,8 @@ def test_M2_writing_one_range_and_reading_another_requires_two_phase_commit() ->
 
     log = run(scenario).holders.log
     assert log[:5] == ["Get r1 b", "Get r2 p", "Prepare r1 b", "Validate r2 p", "Decide r1"]
-    assert log[5:] == ["Forget r1", "Release r2"], (
-        "the decision resolves the anchor's writes, so only Forget and Release may follow"
+    assert log[5:] == ["Release r2", "ForgetMany r1"], (
+        "the decision resolves the anchor's writes, so only Release and ForgetMany may follow"
     )
 
 
@@ -83,6 +83,7 @@ def test_M1_commit_without_writes_only_validates_and_releases_its_read_locks() -
     assert sorted(log[2:]) == ["Release r1", "Release r2", "Validate r1 b", "Validate r2 p"]
 
 
+@as_large_commits
 def test_K2_every_key_written_is_locked_exclusively_before_commit_starts() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -464,6 +465,7 @@ def test_M7_commit_succeeds_if_the_transaction_is_wounded_after_the_request_was_
     run(scenario)
 
 
+@as_large_commits
 def test_R5_one_phase_commit_falls_back_to_two_phases_after_a_split() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -480,7 +482,7 @@ def test_R5_one_phase_commit_falls_back_to_two_phases_after_a_split() -> None:
         "Prepare r3 g",
         "Decide r1",
         "Resolve r3 g",
-        "Forget r1",
+        "ForgetMany r1",
     ]
     prepares = [r for _, r in gateway.holders.requests if isinstance(r, api.Prepare)]
     assert {r.txn.attempt for r in prepares} == {prepares[0].txn.attempt} and {r.token for r in prepares} == {
@@ -511,6 +513,7 @@ def test_R5_gateway_looks_up_the_outcome_of_an_ambiguous_one_phase_commit_after_
     assert not any(line.startswith("Prepare") for line in run(scenario).holders.log)
 
 
+@as_large_commits
 def test_R5_writes_are_regrouped_if_their_range_splits_between_locking_and_preparing() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -551,9 +554,9 @@ def test_R5_reads_are_validated_at_the_new_ranges_after_a_split_during_commit() 
         "Validate r1 c..f",
         "Validate r3 f..k",
         "Decide r4",
-        "Forget r4",
         "Release r1",
         "Release r3",
+        "ForgetMany r4",
     ]
 
 
@@ -571,6 +574,7 @@ def test_R5_transaction_that_lost_a_lock_after_a_range_split_is_recorded_as_abor
     assert "Recover r2" in run(scenario).holders.log
 
 
+@as_large_commits
 def test_R3_prepared_writes_are_resolved_in_both_halves_of_a_split_range() -> None:
     """A participant range splits after it has prepared.
 
@@ -592,9 +596,15 @@ def test_R3_prepared_writes_are_resolved_in_both_halves_of_a_split_range() -> No
         await txn.commit()
 
     log = run(scenario).holders.log
-    assert log[log.index("Decide r1") + 1 :] == ["Resolve r2 p", "Resolve r2 s", "Resolve r3 s", "Forget r1"]
+    assert log[log.index("Decide r1") + 1 :] == [
+        "Resolve r2 p",
+        "Resolve r2 s",
+        "Resolve r3 s",
+        "ForgetMany r1",
+    ]
 
 
+@as_large_commits
 def test_D1_transaction_aborts_if_its_catalog_lease_ends_before_its_commit_timestamp() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -610,6 +620,7 @@ def test_D1_transaction_aborts_if_its_catalog_lease_ends_before_its_commit_times
     assert "Decide r1" not in log and "Recover r1" in log
 
 
+@as_large_commits
 def test_D3_commit_succeeds_if_the_catalog_lease_is_renewed_while_preparing() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         lease = Lease(Timestamp(0), at(500_000))
@@ -804,15 +815,13 @@ def test_scan_yields_to_the_event_loop_between_empty_pages(locked: bool) -> None
     run(scenario)
 
 
-def test_pushdown_requires_cluster_support_and_no_buffered_writes_in_the_span() -> None:
+def test_pushdown_requires_no_buffered_writes_in_the_span() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         txn.put(b"c", b"1")
         views = (SnapshotReads(gateway, None), txn)
         assert [view.can_push_down(b"a", b"c") for view in views] == [True, True]
         assert [view.can_push_down(b"a", b"d") for view in views] == [True, False]
-        gateway.version_in_use = 1
-        assert [view.can_push_down(b"a", b"c") for view in views] == [False, False]
 
     run(scenario)
 

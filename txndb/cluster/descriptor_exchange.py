@@ -49,11 +49,8 @@ class DescriptorExchange:
         self._refreshed_count += PAGE_SIZE
 
     def answer(self, peer: NodeId, keys: Collection[bytes]) -> None:
-        """Answer a question. One without keys comes from a release before 0.22, and is about all ranges."""
-        if not keys:
-            if peer not in self._next_pages:
-                self.send_all(peer)
-        elif held := self._descriptors_at(keys):
+        """Answer a question about the ranges of some keys."""
+        if held := self._descriptors_at(keys):
             self._node.send(peer, Descriptors(held))
 
     def send_all(self, peer: NodeId) -> None:

@@ -16,7 +16,6 @@ from txndb.cluster.members.membership import decode_join_response
 from txndb.cluster.wire.messages import JoinRequest, JoinResponse
 from txndb.errors import UnavailableError
 from txndb.primitives.ids import NodeId
-from txndb.releases.versions import Since
 
 HIGH_US = 500_000
 SEPARATE_HOSTS = 3
@@ -130,13 +129,6 @@ def test_a4_member_refuses_a_lowering_that_omits_a_node_or_skips_the_first_step(
     with pytest.raises(UnavailableError, match="needs a clock error bound"):
         _call(world, 2, Step.NARROW_EARLIEST, [1, 2, 3])
     assert {world.node(number).clock.latest_bound_us for number in (1, 2)} == {HIGH_US}
-
-
-def test_a4_bound_stays_while_the_cluster_has_an_older_version() -> None:
-    world = LeaseWorld(binary_version=Since.FALLING_CLOCK_BOUND - 1)
-    _raise(world)
-    world.wait(10.0)
-    assert _bounds(world) == {(HIGH_US, HIGH_US)}
 
 
 def test_a4_measured_error_must_be_watched_for_the_whole_window() -> None:

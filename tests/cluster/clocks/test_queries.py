@@ -10,11 +10,10 @@ import pytest
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.clocks import watch
 from txndb.cluster.wire.messages import ClockQuery, ClockReply
-from txndb.releases.versions import BINARY_VERSION, Since
 
 
-def settled_world(version=BINARY_VERSION):
-    world = LeaseWorld(seed=3, binary_version=version)
+def settled_world():
+    world = LeaseWorld(seed=3)
     world.wait(3.0)
     return world
 
@@ -34,12 +33,11 @@ def record_calls(world, monkeypatch):
     return addresses
 
 
-@pytest.mark.parametrize(("version", "calls"), [(BINARY_VERSION, 0), (Since.CLOCK_QUERIES - 1, 6)])
-def test_healthy_cluster_makes_no_calls_once_all_members_understand_queries(monkeypatch, version, calls):
-    world = settled_world(version)
+def test_healthy_cluster_makes_no_calls(monkeypatch):
+    world = settled_world()
     addresses = record_calls(world, monkeypatch)
     world.wait(3.0)
-    assert len(addresses) == calls
+    assert not addresses
     assert set(world.node(1).clock_keeper.watch.serving) == {2, 3}
 
 

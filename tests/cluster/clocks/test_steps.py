@@ -12,7 +12,6 @@ from txndb.clock.database_time import DatabaseTime
 from txndb.clock.source import TimeSource
 from txndb.errors import TxndbError
 from txndb.primitives.ids import physical_us
-from txndb.releases.versions import Since
 from txndb.sim.machine.clocks import EPOCH_US
 
 HOUR_US = 3_600_000_000
@@ -355,13 +354,6 @@ def test_clock_step_in_a_single_node_cluster_fails_no_statement():
         world.hosts[0].clock.jump(jump_us)
         world.execute(connection, "UPDATE t SET k = k + 1")
     assert world.execute(connection, "SELECT k FROM t") == [(4,)]
-
-
-def test_t9_node_held_at_an_old_cluster_version_stores_no_time_offset_and_reports_why_it_cannot_serve():
-    world = single_node(binary_version=Since.TIME_OFFSET - 1)
-    move_clock(world, -MONTH_US, restarts=False)
-    assert offset_us(world) == 0
-    assert "without --hold-version" in world.node(1).health.why_not_serving()
 
 
 def test_t9_joining_node_receives_the_clusters_time_offset():

@@ -176,9 +176,8 @@ def test_query_falls_back_to_the_row_engine_when_duckdb_is_busy(monkeypatch):
     assert outcome(world, connection, TOTAL) == "DuckDB is busy with other queries"
 
 
-def test_explain_reports_an_old_cluster_version_or_missing_duckdb(monkeypatch):
-    world = with_table(started=1, binary_version=8)
-    assert outcome(world, forced(world), TOTAL) == "it needs cluster version 9"
+def test_explain_reports_missing_duckdb(monkeypatch):
+    world = with_table(started=1)
     monkeypatch.setattr(dispatch, "is_installed", lambda: False)
     connection = forced(world)
     assert ("  Columnar Not Used: the extra txndb[columns] is not installed",) in world.execute(

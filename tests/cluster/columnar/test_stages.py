@@ -402,18 +402,6 @@ def test_copies_keep_the_snapshot_of_a_running_query(cluster, before_tasks, read
     assert reads[-1].nodes
 
 
-def test_node_answers_the_fragments_of_an_older_gateway():
-    world = with_table(started=1)
-    connection, columnar, demands = forced(world), world.node(1).sql.columnar, []
-    open_read = columnar.open
-    columnar.open = lambda demand, *rest: demands.append(demand) or open_read(demand, *rest)
-    on_columns(world, connection)
-    (table,) = demands[-1].tables
-    sql = dispatch.ColumnarSql(f"SELECT count(*) AS n1 FROM {table.placeholder}", {})
-    reply = world.run(columnar._on_fragment(dispatch.Fragment(demands[-1], table.spans, sql)))
-    assert columnar.copies.workers.arrow.from_bytes([reply.arrow]).to_pylist() == [{"n1": 20}]
-
-
 # --- subqueries, wide rows and busy nodes
 
 

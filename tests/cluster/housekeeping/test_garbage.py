@@ -19,7 +19,6 @@ from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.ranges import keys
 from txndb.ranges.command import IngestCommand, OutcomeGcCommand, RemoveVersionsCommand
 from txndb.ranges.state import apply
-from txndb.releases.versions import Since
 from txndb.sim.machine.disk import FREE_BYTES
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, ProtectedTimestamps
 from txndb.sql.catalog.store import garbage_span
@@ -153,13 +152,6 @@ def test_gc_does_not_rescan_a_range_until_an_mvcc_version_can_have_expired(monke
     assert versions(world) == {ROWS}
 
 
-def test_old_cluster_version_deletes_a_large_table_key_by_key() -> None:
-    world = with_table(LeaseWorld(binary_version=Since.RANGE_DELETIONS - 1))
-    world.at(1, "DROP TABLE t", "VACUUM")
-    world.wait(0.5)
-    assert versions(world) == {2 * ROWS}
-
-
 def test_transaction_outcome_records_are_scanned_for_gc_once_per_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
     walks, handler = [], apply.HANDLERS[OutcomeGcCommand]
 
@@ -211,14 +203,6 @@ def test_z4_restarted_node_reads_none_of_its_rows(monkeypatch):
     world.wait(5)
     assert not [start for start in starts if start >= data_span(TABLES, TABLES)[0]]
     assert [replica.state.measured_bytes for replica in world.node(1).store.leaders()][1:] == sizes
-
-
-def test_cluster_of_an_older_version_collects_versions_with_the_older_command():
-    world = with_table(LeaseWorld(binary_version=Since.EXTENTS - 1))
-    world.at(1, "UPDATE t SET k = k")
-    world.wait(2 * world.node(1).limits.versions_us / 1e6)
-    assert versions(world) == {ROWS}
-    assert not world.node(1).engine.extents.is_stored
 
 
 def test_z4_late_ingest_does_not_bring_back_a_row_whose_tombstone_is_being_collected(monkeypatch):

@@ -142,44 +142,6 @@ def test_old_mvcc_versions_cause_a_split_only_at_eight_times_the_size_limit(
         assert len(world.execute(connection, "SHOW RANGES FROM TABLE t")) == ranges
 
 
-def test_range_too_large_for_a_raft_snapshot_is_split_before_it_is_replicated(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """Adding a second voter that cannot receive its snapshot would block the range forever, because the quorum of a
-    two-voter Raft group is both voters.
-    """
-    world = LeaseWorld(started=1, binary_version=2)
-    _fill(world, 400)  # All rows are in one range.
-    world.restart(1)  # A restart resets the count of bytes written.
-    _set_max_range_bytes(monkeypatch, 40_000)
-    monkeypatch.setattr("txndb.cluster.housekeeping.compat.SNAPSHOT_BYTES_MAX", 100_000)
-    world.join(2)
-    world.wait(10.0)
-    assert world.at(2, "UPDATE t SET v = 'new' WHERE k = 399 RETURNING k") == [(399,)]
-    ranges = [slot.replica.state for slot in world.node(1).store.slots.values()]
-    assert len(ranges) >= 4 and all(state and len(state.descriptor.replicas) == 2 for state in ranges)
-    world.join(3)
-    world.wait(10.0)
-    world.hosts[0].kill()
-    assert world.at(3, "SELECT count(*), sum(k) FROM t") == [(400, sum(range(400)))]
-
-
-def test_unsplittable_range_too_large_for_a_raft_snapshot_is_replicated_after_gc(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    _set_max_range_bytes(monkeypatch, 40_000)
-    monkeypatch.setattr("txndb.cluster.housekeeping.compat.SNAPSHOT_BYTES_MAX", 100_000)
-    world = LeaseWorld(started=1, binary_version=2)
-    connection = world.connect(1)
-    world.execute(connection, "CREATE TABLE t (k int PRIMARY KEY, v text)", "INSERT INTO t VALUES (1, '')")
-    for number in range(12):  # The versions of one row cannot be split apart.
-        world.execute(connection, f"UPDATE t SET v = repeat('{number % 10}', 10000)")
-    world.join(2)
-    assert world.at(2, "UPDATE t SET v = 'new' RETURNING k") == [(1,)]
-    world.wait(10.0)  # Wait for GC to remove the row's old versions.
-    assert _replica_counts(world) == {2}
-
-
 def test_ranges_with_two_replicas_get_a_third_before_other_ranges_get_a_second_replica(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -229,18 +191,19 @@ def test_meta_index_write_with_an_unknown_outcome_is_retried(
     ]
 
 
-@pytest.mark.parametrize("binary_version", [2, 3])
-def test_node_gets_no_replica_until_it_has_joined(binary_version: int) -> None:
+def test_node_gets_no_replica_until_it_has_joined() -> None:
     """Regression test for a deadlock in new clusters: a range made a joining node a Raft voter and waited for its
     reply. The node could not reply until it had joined, and joining required a write to that same range.
     """
-    world = LeaseWorld(started=1, binary_version=binary_version)
+    world = LeaseWorld(started=1)
     world.wait(1.0)
     host, process = world.hosts[1], world.hosts[0].incarnation
     assert process is not None
     host.start()
     for _ in range(100_000):
-        process.call_soon(world.node(1).split_queue.turn)  # Try to add a replica at every point of the join.
+        process.call_soon(
+            world.node(1).placement.replicate_queue.survey
+        )  # Try to add a replica at every point of the join.
         world.loop.run_until_us(world.loop.now_us + 50)
         if host.ready:
             break
@@ -255,7 +218,7 @@ def test_joining_node_does_not_become_a_voter_early_when_its_seed_node_restarts(
 
     The seed node must not mistake it for a live member and make it a Raft voter before the join is complete.
     """
-    world = LeaseWorld(started=1, binary_version=2)
+    world = LeaseWorld(started=1)
     world.wait(1.0)
     host = world.hosts[1]
     host.start()
@@ -268,7 +231,7 @@ def test_joining_node_does_not_become_a_voter_early_when_its_seed_node_restarts(
     process = world.hosts[0].incarnation
     assert process is not None
     while not host.ready and len(world.node(1).store.slots[RangeId(1)].replica.raft.config.voters) == 1:
-        process.call_soon(world.node(1).split_queue.turn)
+        process.call_soon(world.node(1).placement.replicate_queue.survey)
         world.loop.run_until_us(world.loop.now_us + 50)
     world.restart(2)
     world.wait(2.0)

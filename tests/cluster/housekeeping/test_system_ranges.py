@@ -9,7 +9,6 @@ from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.housekeeping import split_queue
 from txndb.cluster.sqlnode import SqlNode
 from txndb.encoding.keys import KEY_MAX, KEY_MIN, TABLES
-from txndb.releases.versions import BINARY_VERSION
 
 SEPARATE = [(KEY_MIN, TABLES), (TABLES, KEY_MAX)]
 
@@ -46,9 +45,9 @@ def test_new_cluster_separates_system_ranges_from_table_ranges_before_its_first_
     assert spans(LeaseWorld(started=1)) == SEPARATE
 
 
-@pytest.mark.parametrize(("nodes", "version"), [(1, BINARY_VERSION), (3, BINARY_VERSION), (3, 2)])
+@pytest.mark.parametrize("nodes", [1, 3])
 def test_cluster_from_an_earlier_release_separates_system_ranges_from_table_ranges_after_a_restart(
-    monkeypatch, nodes, version
+    monkeypatch, nodes
 ):
     async def do_nothing(_):
         pass
@@ -56,7 +55,7 @@ def test_cluster_from_an_earlier_release_separates_system_ranges_from_table_rang
     with monkeypatch.context() as earlier:
         earlier.setattr(split_queue.SplitQueue, "separate_system_data", do_nothing)
         earlier.setattr(split_queue, "_mixes_system_data_and_tables", lambda _: False)
-        world = LeaseWorld(started=nodes, binary_version=version)
+        world = LeaseWorld(started=nodes)
         world.at(1, "CREATE TABLE t AS SELECT 1 AS k")
         world.wait(1)
         assert spans(world) == [(KEY_MIN, KEY_MAX)]

@@ -10,7 +10,6 @@ from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.members import failure_detector
 from txndb.cluster.members.failure_detector import PROBES, FailureDetector
 from txndb.cluster.wire.messages import Report
-from txndb.releases.versions import Since
 from txndb.sim.nemesis import both
 
 SECOND = 1_000_000
@@ -75,13 +74,10 @@ def reports_sent(world, monkeypatch, seconds):
     return sent[Report]
 
 
-@pytest.mark.parametrize(("version", "least", "most"), [(Since.GOSSIP, 10, 25), (Since.GOSSIP - 1, 50, 50)])
-def test_idle_node_sends_status_reports_to_every_peer_only_at_old_cluster_versions(
-    one_probe, monkeypatch, version, least, most
-):
-    world = LeaseWorld(started=6, machines=6, binary_version=version)
+def test_idle_node_sends_status_reports_to_only_a_few_peers(one_probe, monkeypatch):
+    world = LeaseWorld(started=6, machines=6)
     world.wait(3)
-    assert least <= reports_sent(world, monkeypatch, 10) <= most
+    assert 10 <= reports_sent(world, monkeypatch, 10) <= 25
 
 
 def test_replicas_move_off_a_paused_node_but_not_off_a_node_with_one_broken_link(one_probe):

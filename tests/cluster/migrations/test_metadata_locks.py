@@ -2,9 +2,7 @@
 
 import pytest
 
-from tests.support.cluster.clients import OK, POSTGRES_15, POSTGRES_18, WAITS, Client
-from tests.support.cluster.lease_world import dispose_worlds, leased
-from txndb.releases.versions import Since
+from tests.support.cluster.clients import OK, POSTGRES_15, WAITS, Client
 
 WRITE = "UPDATE t SET v = v + 1 WHERE k = 1"
 OTHER_WRITE = "UPDATE t SET v = v + 1 WHERE k = 2"
@@ -320,16 +318,6 @@ def test_metadata_locks_and_their_waits_are_shown(world):
     }
     waits = "SELECT pid, unnest(pg_blocking_pids(pid)) FROM pg_stat_activity WHERE wait_event = 'relation'"
     assert dict(world.at(2, waits)) == {writer.pid: holder.pid, requester.pid: reader.pid}
-
-
-def test_older_cluster_version_keeps_wound_wait():
-    world = leased(binary_version=Since.METADATA_LOCKS - 1)
-    world.at(1, POSTGRES_18)
-    migration = Client(world, 1, "BEGIN", ADD_COLUMN)
-    writer = Client(world, 2, "BEGIN", WRITE)
-    migration.do("COMMIT")
-    assert writer.send("COMMIT") == "40001"
-    dispose_worlds()
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,6 @@ from txndb.cluster.placement.allocator import NodeView, choose_change, choose_le
 from txndb.cluster.placement.load import Level, RangeLoad
 from txndb.cluster.policy import Zone
 from txndb.ranges import api
-from txndb.ranges.compat import FREE_ONLY
 from txndb.ranges.lockitems import EXCLUSIVE
 from txndb.ranges.meter import Meter
 
@@ -100,10 +99,9 @@ def locking_read_of(keys, mode=EXCLUSIVE, **options):
         (partial(commit_of, is_batch=True), True),
         (commit_of, False),
         (partial(locking_read_of, wait_policy=api.WaitPolicy.SKIP_LOCKED), True),
-        (partial(locking_read_of, mode=FREE_ONLY), True),
         (locking_read_of, False),
     ],
-    ids=["reads", "batches", "transactions", "batch-locks", "batch-locks-version-3", "transaction-locks"],
+    ids=["reads", "batches", "transactions", "batch-locks", "transaction-locks"],
 )
 def test_load_based_split_may_divide_statement_batches_if_enabled_but_never_transactions(
     request_of, is_divided

@@ -1,10 +1,6 @@
 """CONFIGURE ZONE and cluster settings."""
 
-import pytest
-
-from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.cluster.placement_world import PlaceWorld
-from txndb.errors import TxndbError
 
 SITES = ("region=eu,zone=a", "region=eu,zone=b", "region=us,zone=a", "region=us,zone=b", "region=us,zone=c")
 
@@ -106,10 +102,3 @@ def test_invalid_or_unauthorized_admin_statements_fail_without_effect():
     ):
         assert world.refusal(statement)[0] == "42501"
     assert world.node(1).policy.version == 1  # This is the policy of a new cluster.
-
-
-def test_nodes_can_be_listed_but_not_drained_before_cluster_version_3():
-    world = LeaseWorld(binary_version=2)
-    assert world.at(1, "SELECT count(*) FROM txndb_internal.nodes WHERE liveness = 'live'") == [(3,)]
-    with pytest.raises(TxndbError, match="needs cluster version 3"):
-        world.at(1, "ALTER NODE 2 DRAIN")

@@ -6,7 +6,6 @@ import pytest
 
 from tests.support.cluster.lease_world import TABLES_RANGE, LeaseWorld
 from txndb.raft.core import Raft
-from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.sim.run import Request, run_seed
 
 
@@ -18,8 +17,8 @@ def leader_of_range_1(world: LeaseWorld) -> int:
     return next(n for n in (1, 2, 3) if any(r.range_id == 1 for r in world.node(n).store.leaders()))
 
 
-def idle_world(version=BINARY_VERSION) -> LeaseWorld:
-    world = LeaseWorld(binary_version=version)
+def idle_world() -> LeaseWorld:
+    world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)", "INSERT INTO t VALUES (1, 1)")
     for _ in range(600):  # Ranges quiesce only after catalog lease renewals stop.
         if all(all(quiesced_flags(world, n)) for n in (1, 2, 3)):
@@ -93,15 +92,6 @@ def test_z2_restarted_follower_is_covered_again(quiet_world, wakings):
     wakings.clear()
     assert quiet_world.at(leader, "SELECT v FROM t") == [(1,)]
     assert wakings == []
-
-
-def test_read_wakes_a_quiescent_range_below_cluster_version_22(wakings, monkeypatch):
-    monkeypatch.setattr("txndb.cluster.housekeeping.background.BackgroundTasks._collect", lambda self: None)
-    world = idle_world(Since.NODE_HEARTBEATS - 1)
-    world.wait(1)
-    wakings.clear()
-    assert world.at(2, "SELECT v FROM t") == [(1,)]
-    assert wakings and not any(world.node(number).store.resources.support.supports for number in (1, 2, 3))
 
 
 def test_ranges_of_a_single_node_quiesce():

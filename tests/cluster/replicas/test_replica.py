@@ -1,22 +1,18 @@
-"""Tests of how a replica handles redirects, a full disk, membership changes and garbage collection."""
+"""Tests of how a replica handles redirects, a full disk and garbage collection."""
 
 from __future__ import annotations
 
-from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 
-from tests.support.cluster.store_world import FIRST, ME, StoreWorld, alone, descriptor
+from tests.support.cluster.store_world import StoreWorld, alone, descriptor
 from tests.support.ranges.lock_script import make_txn
 from txndb.cluster.housekeeping.garbage import GarbageCollector
-from txndb.cluster.housekeeping.split_queue import SplitQueue
 from txndb.cluster.options import NodeOptions
 from txndb.encoding.keys import CLUSTER, META
-from txndb.primitives.ids import NodeId, RangeId, ReplicaId, Timestamp, Token
-from txndb.raft.types import AppendResponse, Heartbeat
+from txndb.primitives.ids import NodeId, RangeId, Timestamp, Token
 from txndb.ranges import api, keys
-from txndb.ranges.descriptor import make_replica_id
 from txndb.ranges.replica import Replica
 from txndb.resources.limits import NodeLimits
 from txndb.resources.scheduler import Scheduler
@@ -50,12 +46,6 @@ def one_phase(world: StoreWorld, name: str, key: bytes, value: bytes = b"1") -> 
 def prepare(world: StoreWorld, name: str, key: bytes) -> api.Response:
     txn, token = lock(world, name, key)
     return world.ask(api.Prepare(txn, Token(token), [(key, None)], [(key, b"1")], key, NOW))
-
-
-def applied_replicas(replica: Replica) -> list[ReplicaId]:
-    """Return the replica ids listed in the latest range descriptor that `replica` has applied."""
-    assert replica.state is not None
-    return list(replica.state.descriptor.replicas)
 
 
 def fill_disk(world: StoreWorld) -> None:
@@ -116,74 +106,6 @@ def test_P1_writes_are_accepted_again_when_disk_space_is_freed() -> None:
     world.loop.create_task(world.store.capacity.check_disk())
     world.settle()
     assert isinstance(one_phase(world, "B", b"c"), api.Outcome)
-
-
-# -- changes of replicas ---------------------------------------------------------------------------------------
-
-
-def test_repeated_add_replica_request_does_not_add_the_replica_twice() -> None:
-    """A duplicate `AddReplica` request must succeed without adding a second replica on the same node.
-
-    The duplicate arrives when the Raft configuration change of the original request is committed but not yet applied.
-    """
-    world = StoreWorld(alone())
-    replica = leader(world)
-    ask = api.AddReplica(b"b", NodeId(1))
-    assert isinstance(world.store.handle(replica.range_id, ask, None), api.Ok)
-    world.settle()
-    added = make_replica_id(NodeId(1), 2)
-    assert replica.raft.config.voters == (ME, added)
-    last = replica.raft.status().last_index
-    world.step(1, AppendResponse(ME, added, replica.raft.term, last, 0))
-    assert replica.raft.commit == last and applied_replicas(replica) == [ME]
-    assert isinstance(world.store.handle(replica.range_id, ask, None), api.Ok)
-    world.settle()
-    assert applied_replicas(replica) == [ME, added]
-
-
-def test_no_replica_is_added_while_a_configuration_change_is_unapplied() -> None:
-    """Regression test: a leader proposed a Raft configuration change before it had applied the previous change. Raft
-    rejected the proposal, which crashed the leader.
-    """
-    world = StoreWorld(alone())
-    replica = leader(world)
-    split_queue = SplitQueue(cast(Any, StubNode(world)))
-    split_queue.turn()  # The first pass measures the range.
-    world.turn()
-    assert isinstance(world.store.handle(replica.range_id, api.AddReplica(b"b", NodeId(3)), None), api.Ok)
-    world.settle()
-    first = make_replica_id(NodeId(3), 2)
-    last = replica.raft.last_index
-    replica.raft.propose(b"", world.loop.now_us)
-    world.store.mark(replica)
-    world.turn()  # A flush is now in progress, which delays applying committed entries.
-    world.step(1, AppendResponse(ME, first, replica.raft.term, last, world.loop.now_us))
-    assert replica.raft.commit == last and applied_replicas(replica) == [ME]
-
-    split_queue.turn()
-    assert replica.raft.config.voters == (ME, first)
-    world.settle()
-    assert applied_replicas(replica) == [ME, first]
-    assert isinstance(world.store.handle(replica.range_id, api.AddReplica(b"b", NodeId(1)), None), api.Ok)
-    assert len(replica.raft.config.voters) == 3
-
-
-def test_deposed_leader_neither_adds_a_replica_nor_crashes() -> None:
-    """A leader that has just seen a higher Raft term must not propose a new replica.
-
-    The test runs the background task that adds replicas before that term is flushed to the Raft log.
-    """
-    world = StoreWorld(alone())
-    replica = leader(world)
-    split_queue = SplitQueue(cast(Any, StubNode(world)))
-    split_queue.turn()  # The first pass measures the range.
-    world.turn()
-    world.step(1, Heartbeat(ME, FIRST, replica.raft.term + 1, 0, 0, 0))
-    world.turn()
-    assert replica.leaseholder is None
-    split_queue.turn()
-    world.settle()
-    assert replica.raft.config.voters == (ME,)
 
 
 # -- garbage ---------------------------------------------------------------------------------------------------
@@ -250,7 +172,7 @@ def test_gc_processes_one_range_at_a_time(monkeypatch: pytest.MonkeyPatch) -> No
         leader(world, range_id)
     proposed: list[int] = []
     monkeypatch.setattr(Replica, "propose", lambda self, command: proposed.append(self.range_id))
-    collector = GarbageCollector(cast(Any, StubNode(world)))
+    collector = new_collector(world, monkeypatch)
     world.spawn(collector.collect(), "round")
     world.turn()
     assert proposed == [1]
@@ -263,7 +185,7 @@ def collect(
 ) -> GarbageCollector:
     """Run one complete round of garbage collection in small chunks."""
     monkeypatch.setattr("txndb.cluster.housekeeping.garbage.ROWS_MAX", 3)
-    collector = collector or GarbageCollector(cast(Any, StubNode(world)))
+    collector = collector or new_collector(world, monkeypatch)
     world.collected = collector.on_collected
     world.wait_us(1_000_000)
     work = world.spawn(collector.collect(), "round")
@@ -275,23 +197,28 @@ def collect(
 
 
 class StubNode:
-    """A stand-in for `Node` with only the attributes that the split queue and the garbage collector use."""
+    """A stand-in for `Node` with only the attributes that the garbage collector uses."""
 
     def __init__(self, world: StoreWorld) -> None:
         self.scheduler = Scheduler(lambda: world.loop.now_us)
         self.store = world.store
         self.engine = world.engine
         self.node = NodeId(2)
-        self.live_peers = {NodeId(1): None}
-        self.introduced = {NodeId(1): None}
         self.env = world
         self.clock = world.store.clock
         self.spawn = world.spawn
         self.options = NodeOptions(outcome_ttl_us=0)
         self.limits = NodeLimits(versions_us=0)
-        self.version_in_use = 2
         self.policy = self.options.policy
-        self.sql = SimpleNamespace(slot_protections=self._no_slots)
 
-    async def _no_slots(self) -> list:
+
+def new_collector(world: StoreWorld, monkeypatch: pytest.MonkeyPatch) -> GarbageCollector:
+    """Return a collector for a store without system rows, whose commands never name the versions to remove."""
+
+    async def read_nothing(_: GarbageCollector) -> list:
         return []
+
+    monkeypatch.setattr(GarbageCollector, "_read_protected_timestamps", read_nothing)
+    monkeypatch.setattr(GarbageCollector, "_read_retired", read_nothing)
+    monkeypatch.setattr("txndb.cluster.housekeeping.garbage.NAMED_BYTES_MAX", 0)
+    return GarbageCollector(cast(Any, StubNode(world)))

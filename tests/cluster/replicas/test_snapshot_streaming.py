@@ -4,11 +4,9 @@ from itertools import pairwise
 
 import pytest
 
-from tests.support.cluster.lease_world import TABLES_RANGE, LeaseWorld
+from tests.support.cluster.lease_world import TABLES_RANGE
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.options import RaftOptions
-from txndb.cluster.policy import ClusterSettings, Policy
-from txndb.cluster.wire.member_calls import MemberCalls
 from txndb.encoding.keys import KEY_MAX, KEY_MIN, data_span
 from txndb.sim.options import SHORT_LOGS
 
@@ -123,28 +121,6 @@ def test_writes_are_not_throttled_for_a_raft_snapshot_whose_answer_is_lost(monke
     began_us = world.loop.now_us
     world.sql(*[write] * 4)
     assert replica.is_sending_snapshot and world.loop.now_us - began_us < 500_000
-
-
-def test_raft_snapshots_are_not_resumed_before_cluster_version_3(monkeypatch):
-    asked = []
-
-    async def ask(self, to, subject, *_, **__):
-        asked.append(subject)
-
-    monkeypatch.setattr(MemberCalls, "ask", ask)
-    world = LeaseWorld(
-        started=2, binary_version=2, policy=Policy(settings=ClusterSettings(snapshot_rate=RATE))
-    )
-    world.at(
-        1, "CREATE TABLE t (v text)", "INSERT INTO t SELECT repeat('x', 300) FROM generate_series(1, 40)"
-    )
-    sender = world.node(1).placement.sender
-    sender.sent_bytes = 0
-    world.hosts[2].start()
-    world._until(lambda: sender.sent_bytes > 8_000)
-    world.hosts[2].kill()
-    world._until(lambda: sender.in_progress is None)
-    assert not asked
 
 
 def test_replica_that_is_catching_up_applies_entries_in_bounded_batches():

@@ -316,8 +316,6 @@ class ChaosCluster(Cluster):
 class QuiescentChaosCluster(ChaosCluster):
     """A group that is mostly quiescent, and keeps its lease through node heartbeats (rule Z2)."""
 
-    has_node_heartbeats = True
-
     def step_time(self) -> None:
         for member in self.members.values():
             if member.raft is not None and member.raft.role is Role.LEADER:

@@ -153,7 +153,6 @@ class Member:
         self.held = False
         self.incarnation += 1
         self.support = NodeSupport(self.incarnation)
-        self.support.is_enabled = self.cluster.has_node_heartbeats
         self.raft = Raft(
             self.options,
             self.log,
@@ -267,8 +266,6 @@ class Member:
 
 class Cluster:
     """The members of a Raft group, the messages in flight and the virtual time."""
-
-    has_node_heartbeats = False
 
     def __init__(
         self,

@@ -4,7 +4,7 @@ Runs are deterministic. Replica n has an election timeout of 500 + 100 * (n - 1)
 and nothing happens except through these commands:
 
     group 1 2 3 [voters=1,2] [append=BYTES] [inflight=N] [window=BYTES] [uncommitted=BYTES] [beats=yes]
-          [gather=MS] [bulk=MS] [defer=BYTES] [support=yes]    create the group
+          [gather=MS] [bulk=MS] [defer=BYTES]                  create the group
     join 4                     add a replica without a configuration
     settle                     deliver messages until none is left
     deliver [FROM>TO …]        deliver the messages now in flight (on these links), but not their responses
@@ -13,7 +13,7 @@ and nothing happens except through these commands:
     campaign N | propose N DATA… | transfer N TO | config N VOTERS | quiesce N | unquiesce N | hurry N
     learners N [LEARNERS] | joint N VOTERS      N proposes these learners, or a joint change to these voters
     keep FROM>TO …             take the messages on these links aside; `replay` delivers them
-    beat N                     N's node sends a heartbeat to each other node (with support=yes)
+    beat N                     N's node sends a heartbeat to each other node
     read N                     a request reaches N, which renews its lease if it is quiescent, and says whether it
     serves rest N                     N forgets its leader, and waits for `unquiesce` uninitialize N             N
     discards its state silently COMMAND …         run the command without printing its trace snapshots fail|ok|wait
@@ -195,7 +195,6 @@ class RaftScript:
             )
 
         TracingCluster.trace = []
-        TracingCluster.has_node_heartbeats = "support" in options
         self._cluster = TracingCluster(
             [int(arg) for arg in command.args],
             make_options,

@@ -522,11 +522,6 @@ class RangeScript:
         start, end = (word.encode() for word in command.args[1:3])
         self._send(api.LockSpan(txn, token, start, end), name, [(start, end)])
 
-    def _do_ingest(self, command: Command) -> None:
-        _, txn, token = self._txn(command)
-        at = stamp(int(command.options["at"])) if "at" in command.options else Timestamp(0)
-        self._send(api.Ingest(txn, token, self._writes(command, "age", "token", "at"), at))
-
     def _do_packed(self, command: Command) -> None:
         writes = self._writes(command, "at")
         at = stamp(int(command.options["at"]))

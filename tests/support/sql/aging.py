@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from txndb.cluster.node import Node
-from txndb.sim.aging import first_counters
+from txndb.sim.aging import AGED_COUNTERS
 from txndb.sql.catalog.descriptors import FIRST_USER_ID
 from txndb.sql.catalog.store import NEXT_ID_KEY, take_block
 
@@ -26,7 +26,7 @@ def aged_clusters(request):
 
     def initialize_aged(self, env, options):
         # Row ids stay, because tests split tables at them.
-        counters = replace(first_counters(options.binary_version, is_aged=True), rowid=1)
+        counters = replace(AGED_COUNTERS, rowid=1)
         initialize(self, env, replace(options, first_counters=counters))
 
     with pytest.MonkeyPatch.context() as patch:

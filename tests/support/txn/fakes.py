@@ -12,6 +12,7 @@ import contextlib
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from typing import Any
+from unittest import mock
 
 from txndb.clock import Clock, TimeSource
 from txndb.errors import TxndbError, UnavailableError, reasons
@@ -23,6 +24,7 @@ from txndb.ranges.state import UNBOUNDED
 from txndb.resources.limits import OUTCOME_TTL_US, RANGE_BYTES_SPLIT, NodeLimits
 from txndb.txn.api import ProgramCompiler
 from txndb.txn.attempt import Attempt
+from txndb.txn.commit import write_set
 from txndb.txn.coordinator import Transaction
 from txndb.txn.finishing import Finisher
 from txndb.txn.reads.snapshots import SnapshotReads
@@ -63,6 +65,11 @@ def at(micros: int) -> Timestamp:
 
 def descriptor(range_id: int, start: bytes, end: bytes, generation: int = 1) -> RangeDescriptor:
     return RangeDescriptor(RangeId(range_id), start, end, (make_replica_id(NodeId(1), 1),), generation, 2)
+
+
+def as_large_commits(test: Callable[..., None]) -> Callable[..., None]:
+    """Let every commit in a test count as large, so that it locks its keys first and is never parallel."""
+    return mock.patch.object(write_set, "SMALL_KEYS_MAX", 0)(test)
 
 
 @dataclass
@@ -146,8 +153,6 @@ class Leaseholders:
                 return [(request.key, None)]
             case api.LockSpan():
                 return [(request.start, request.end)]
-            case api.Ingest():
-                return [(key, None) for key, _ in request.writes]
         return []
 
     def _default(self, here: RangeDescriptor, request: api.Request) -> api.Response:
@@ -174,8 +179,6 @@ class Leaseholders:
                 return api.BoundFixed(request.candidate, here.start, here.end)
             case api.LockSpan():
                 return api.Values(request.token or token, [], Timestamp(0))
-            case api.Ingest():
-                return api.Prepared(Timestamp(1))
             case api.Decide():
                 return api.Outcome(
                     api.OutcomeStatus.COMMITTED, request.at, request.participants, here.start, here.end
@@ -217,7 +220,6 @@ class FakeGateway:
         self.background: list[asyncio.Task[Any]] = []
         self._counter = 0
         self.compile_program: ProgramCompiler = lambda program: lambda value: program in value
-        self.version_in_use = 2
 
     def time_out_next(self, kind: type, range_id: int) -> None:
         """Simulate a timeout of the next request of type `kind` that the range `range_id` receives."""
