@@ -482,6 +482,16 @@ def test_old_and_new_formats_of_the_ingest_command_store_the_same_data() -> None
     assert pairs[0] == pairs[1]
 
 
+def test_logged_ingest_command_is_refused_at_the_gc_threshold() -> None:
+    engine = bootstrap_engine()
+    state = load(engine)
+    state.gc_threshold = Timestamp(4)
+    command = IngestCommand(TERM, 1, Timestamp(4), [], mvcc.versions([(b"c", b"1")], 4), b"c", b"c")
+    entry = Entry(RAFT_INITIAL_INDEX + 1, TERM, KIND_NORMAL, encode_command(command))
+    assert apply(state, [entry]) == [Verdict.TOO_OLD]
+    assert list(engine.iterate(*state.spans()[-1])) == []
+
+
 def test_restarted_and_running_replicas_store_identical_prepare_records_after_a_split() -> None:
     def part(generation: int, key: bytes) -> PrepareCommand:
         return PrepareCommand(TERM, generation, meta(1), Timestamp(5), b"b", [(key, b"v")])

@@ -14,10 +14,15 @@ from tests.support.txn.fakes import FakeGateway, run
 from txndb.ranges import api
 from txndb.resources.limits import CHECKED_LOCKS_MAX
 from txndb.txn.coordinator import Transaction
-from txndb.txn.locks import held_locks
+from txndb.txn.locks import escalation, held_locks
 
 PAGES = 5
 KEYS = [b"b%06d" % number for number in range(PAGES * CHECKED_LOCKS_MAX)]
+
+
+@pytest.fixture(autouse=True)
+def locks_never_escalate(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(escalation, "records_max", lambda budget: escalation.HOPELESS_RECORDS)
 
 
 async def count_yields(work: Awaitable[object]) -> int:

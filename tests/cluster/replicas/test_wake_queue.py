@@ -163,7 +163,7 @@ def test_descriptors_travel_in_pages_and_a_question_gets_only_one(world, monkeyp
     assert pages == [descriptors[20:25] + descriptors[-2:] + descriptors[:3]]
 
     pages.clear()
-    world.run(call(world.node(2).send, node.node, Descriptors([])))  # Older releases ask like this.
+    world.run(call(node.descriptor_exchange.send_all, world.node(2).node))
     world.wait(1)
     assert max(map(len, pages)) == 10
     assert [descriptor for page in pages for descriptor in page] == descriptors

@@ -98,8 +98,6 @@ class IndexWriter:
         self.bytes_max = min(CHUNK_BYTES, kv.limits.transaction_bytes // 4)
         self._marks = [(garbage_key(index), b"\x01") for index in indexes]
         self.side = False
-        self.owned = False
-        """Whether the transaction owns the index spans exclusively, and so can ingest entries directly."""
         self._writing: asyncio.Task[None] | None = None
         self._highest_keys: dict[Span, bytes] = {}
         """The highest key that was sent for each span of an index, or the span's end if it is left to the sorter."""
@@ -120,7 +118,7 @@ class IndexWriter:
         """Buffer entries, and return whether the buffer must be flushed before more are added."""
         self.pending += writes
         self.pending_bytes += size
-        rows_max = (SORTED_ROWS if self.owned else CHUNK_ROWS) if self.side else BUFFERED_ROWS_MAX
+        rows_max = SORTED_ROWS if self.side else BUFFERED_ROWS_MAX
         return len(self.pending) >= rows_max or self.pending_bytes > self.bytes_max
 
     async def flush(self) -> None:
@@ -133,19 +131,13 @@ class IndexWriter:
             await ingest_batch(self.kv, self._marks)
             # Lock the garbage rows until the DDL ends, or the collector would delete the new entries.
             await self.txn.lock([key for key, _ in self._marks])
-            self.owned = True
-            for span in chain.from_iterable(index.spans for index in self._indexes):
-                self.owned = self.owned and await self.txn.prepare_ingest(*span)
         pending = self.pending
         self.pending = []
         self.pending_bytes = 0
-        if self.owned:
-            in_order, out_of_order = self._divide_by_order(pending)
-            await self._out_of_order.add(out_of_order)
-            await self._written()
-            self._writing = asyncio.create_task(self._ingest([in_order]))
-        else:
-            await ingest_batch(self.kv, pending)
+        in_order, out_of_order = self._divide_by_order(pending)
+        await self._out_of_order.add(out_of_order)
+        await self._written()
+        self._writing = asyncio.create_task(self._ingest([in_order]))
 
     def _divide_by_order(self, writes: list[Write]) -> tuple[list[api.Write], list[Write]]:
         """Return the entries that can be written now, in key order, and the others.
