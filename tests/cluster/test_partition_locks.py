@@ -1,16 +1,10 @@
-"""Foreign keys to a partitioned table lock in the partition, and agree with older nodes (rule K15)."""
-
-from itertools import product
+"""Foreign keys to a partitioned table lock in the partition (rule K15)."""
 
 import pytest
 
 from tests.support.cluster.clients import OK, POSTGRES_18, WAITS, Client
 from tests.support.cluster.lease_world import dispose_worlds, leased
 from txndb.encoding.keys import table_prefix
-from txndb.sql.executor import partition_locks
-from txndb.sql.executor.constraints import foreign_keys
-from txndb.sql.executor.operators import locking_scan
-from txndb.txn.api import existence_key_of
 
 BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED"
 KEYS = {
@@ -45,44 +39,18 @@ def world_with(key):
     return world
 
 
-def use_protocols(monkeypatch, protocols):
-    """Make each node lock as an "old" release does, as a new one does "during" an upgrade, or as it does "after"."""
-    existence_keys_for = partition_locks.existence_keys_for
-
-    def locks_partitioned_table(txn):
-        return protocols[txn.attempt.meta.gateway] != "after"
-
-    def keys_for(places, txn):
-        if protocols[txn.attempt.meta.gateway] == "old":
-            return list(map(existence_key_of, places))
-        return existence_keys_for(places, txn)
-
-    for module in (partition_locks, foreign_keys, locking_scan):
-        monkeypatch.setattr(module, "locks_partitioned_table", locks_partitioned_table)
-    monkeypatch.setattr(foreign_keys, "existence_keys_for", keys_for)
-
-
 @pytest.mark.parametrize("key", KEYS)
-def test_check_and_removal_wait_for_each_other_at_every_stage_of_an_upgrade(monkeypatch, key):
+def test_check_and_removal_wait_for_each_other(key):
     world = world_with(key)
-    protocols = {}
-    use_protocols(monkeypatch, protocols)
     child, parent = Client(world, 1), Client(world, 2)
-    stages = [
-        ("old", "during"),
-        ("during", "old"),
-        ("during", "after"),
-        ("after", "during"),
-        ("after", "after"),
-    ]
     removals = REMOVALS if key == "temporal key" else (*REMOVALS, "SELECT FROM people FOR UPDATE")
-    for (protocols[1], protocols[2]), removal in product(stages, removals):
+    for removal in removals:
         for (first, held), (second, wanted) in (
             ((child, INSERT), (parent, removal)),
             ((parent, removal), (child, INSERT)),
         ):
             first.do(BEGIN, held)
-            assert second.send(BEGIN, wanted, within_s=0.1) == WAITS, (protocols, held)
+            assert second.send(BEGIN, wanted, within_s=0.1) == WAITS, held
             first.do("ROLLBACK")
             assert second.outcome() == OK
             second.do("ROLLBACK")

@@ -189,7 +189,7 @@ class SqlNode:
         async def write(txn: Txn) -> None:
             (version,) = await txn.get([VERSION_KEY], Lock.EXCLUSIVE)
             if version is None:
-                versions = default_versions(POSTGRES_18, self._node.version_in_use)
+                versions = default_versions(POSTGRES_18)
                 first = self._node.options.first_counters
                 for key, value in bootstrap_rows(
                     versions, first.catalog_version, first.object_id, first.rowid

@@ -24,7 +24,7 @@ from txndb.sql.types.postgres_versions import BY_MAJOR, DatabaseVersions, Postgr
 VERSION_OPTIONS: Final = frozenset(DatabaseVersions.__struct_fields__)
 
 
-def default_versions(postgres: PostgresVersion, cluster_version: int = 0) -> DatabaseVersions:
+def default_versions(postgres: PostgresVersion) -> DatabaseVersions:
     """Return the versions of a database that is created in a compatibility mode."""
     return DatabaseVersions(
         function_version=postgres.major, stemmer_version=postgres.major, unaccent_version=postgres.major
