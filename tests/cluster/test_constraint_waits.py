@@ -7,7 +7,6 @@ import pytest
 from tests.support.cluster.clients import OK, POSTGRES_18, WAITS, Client
 from tests.support.cluster.lease_world import dispose_worlds, leased
 from txndb.primitives.ids import make_timestamp
-from txndb.sql.executor import exclusion
 
 LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 STAY = "CREATE TABLE stay (room int, days numrange, {})"
@@ -76,19 +75,6 @@ def test_bookings_wait_only_if_they_overlap(schema):
 @pytest.mark.parametrize("levels", [*permutations(LEVELS, 2), (LEVELS[2], LEVELS[2])], ids=" and ".join)
 def test_overlapping_booking_waits_at_every_level(levels):
     one, other = begin(world_with(PER_ROOM), levels)
-    one.do(book("[1,5)"))
-    assert outcome_behind(one, other, book("[4,6)")) == "23P01"
-
-
-@pytest.mark.parametrize("older_call", [0, 1])
-def test_guard_conflicts_with_the_check_of_an_older_release(monkeypatch, older_call):
-    async def no_guards(_groups, x):
-        return x.txn
-
-    calls = [exclusion.lock_guards]
-    calls.insert(older_call, no_guards)
-    one, other = begin(world_with(PER_ROOM))
-    monkeypatch.setattr(exclusion, "lock_guards", lambda *arguments: calls.pop(0)(*arguments))
     one.do(book("[1,5)"))
     assert outcome_behind(one, other, book("[4,6)")) == "23P01"
 

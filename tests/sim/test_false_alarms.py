@@ -5,13 +5,10 @@ from __future__ import annotations
 import asyncio
 from random import Random
 
-import pytest
-
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.errors import DiskFullError
 from txndb.sim.application.conditions import Condition, Conditions
 from txndb.sim.canaries.scenes import AT_REST, JOBS, OVERLOADED, Scene
-from txndb.sim.machine.clocks import ClockOptions
 from txndb.sim.machine.process import SHORT_VERSIONS_US, node_parts
 from txndb.sim.operators.jobs import JobActor
 from txndb.sim.options import draw_options
@@ -88,27 +85,6 @@ def test_node_of_a_job_is_resumed_even_if_the_others_have_no_quorum():
     assert first.incarnation.paused
     world.wait(25)
     assert acting.done() and not first.incarnation.paused
-
-
-@pytest.mark.breadth(reason="It tests a checker of the simulator, which few changes concern.")
-def test_deletion_of_a_dropped_table_may_outlast_the_bound_for_coming_to_rest(monkeypatch):
-    monkeypatch.setattr("txndb.sim.world.QUIESCE_US", 3_000_000)
-    monkeypatch.setattr("txndb.sql.ddl.index_data.garbage.GARBAGE_CHUNK_KEYS", 2)
-    scene = Scene("bank", seconds=0.3, clock=ClockOptions(error_bound_us=40_000))
-    world = World(scene.options(1), node_parts())
-    settle = world.operator.settle
-
-    async def drop_a_table():
-        await settle()
-        client = world._client(-1)
-        await client.single("CREATE TABLE dropped (k int PRIMARY KEY)")
-        await client.single("INSERT INTO dropped SELECT generate_series(1, 200)", writes=True)
-        await client.single("DROP TABLE dropped")
-        client.close()
-        await world._until(lambda: len({row for _, row in world._dropped_indexes()}) > 1, 60_000_000, "")
-
-    world.operator.settle = drop_a_table
-    assert world.run().violation == ""
 
 
 def test_application_on_slow_disks_has_a_lease_that_outlasts_their_syncs():

@@ -218,7 +218,7 @@ def test_z4_changes_are_found_without_a_scan_and_after_a_restart_in_their_extent
     assert loaded.physical.pair_count <= 2 * 2 * 51
 
 
-def test_z4_map_is_not_stored_while_an_older_release_may_write_to_the_store():
+def test_z4_map_is_not_stored_until_storing_begins():
     engine = migrated(MemoryEngine())
     write(engine, KEYS, 10, b"v")
     older_release = WriteBatch()

@@ -375,7 +375,7 @@ class World:
         await self._until(lambda: all(task.done() for task in tasks), STOP_US, "clients are still waiting")
         await self.operator.settle()
         self._enter("rest")
-        await self._come_to_rest()
+        await self._until(lambda: not self._why_not_quiet(), QUIESCE_US, self._why_not_quiet)
         self._enter("verdict")
         for host in self.hosts:
             if isinstance(host.core, NodeCore):
@@ -416,23 +416,6 @@ class World:
                 text = otherwise if isinstance(otherwise, str) else otherwise()
                 raise ViolationError(f"timeout ({bound_us / 1e6:.0f} s): {text}")
             await asyncio.sleep(0.02)
-
-    async def _come_to_rest(self) -> None:
-        """Wait until the cluster is quiet. The bound begins again if the deletion of dropped indexes has advanced.
-
-        With the lowered limits of some seeds, that deletion takes a transaction for every two keys.
-        """
-        while True:
-            before = self._dropped_indexes()
-            try:
-                return await self._until(lambda: not self._why_not_quiet(), QUIESCE_US, self._why_not_quiet)
-            except ViolationError:
-                if not before or self._dropped_indexes() == before:
-                    raise
-
-    def _dropped_indexes(self) -> set[tuple[bytes, bytes]]:
-        cores = [host.core for host in self.hosts if host.ready and isinstance(host.core, NodeCore)]
-        return {row for core in cores for row in core.dropped_indexes()}
 
     async def _until_ready(self, host: SimHost) -> None:
         await self._until(lambda: host.ready, BOOT_US, f"n{host.machine} is not ready")

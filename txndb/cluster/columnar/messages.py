@@ -1,4 +1,4 @@
-"""The calls by which a gateway runs the tasks of a query, and tasks pull each other's output. Since cluster version 16.
+"""The calls by which a gateway runs the tasks of a query, and tasks pull each other's output.
 
 Each attempt at a task is a *run*, which has a number within its query. A worker answers `Run` after a second at the
 latest, and the gateway repeats the call until the run has ended. So a long task never looks like a frozen node.

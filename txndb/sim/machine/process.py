@@ -35,8 +35,6 @@ from txndb.sim.watchers.moments import PollSchedule
 from txndb.sim.watchers.placement import shared_machine
 from txndb.sim.watchers.promises import WatchedReplica
 from txndb.sim.watchers.reclaims import CountingReportedSpans
-from txndb.sql.catalog.store import garbage_span
-from txndb.storage import mvcc
 
 _LOOK_US: Final = 1_000
 _LOOKS_US: Final = 3_000_000
@@ -136,10 +134,6 @@ class NodeCore:
     def keep_versions(self) -> None:
         """Keep old versions for as long as production does, from now on."""
         msgspec.structs.force_setattr(self.node.limits, "versions_us", GC_TTL_US)
-
-    def dropped_indexes(self) -> list[tuple[bytes, bytes]]:
-        """Return this node's copy of the garbage rows, which tell how far each dropped index has been deleted."""
-        return mvcc.scan(self.node.engine, *garbage_span()).rows
 
     def counters(self) -> dict[str, float]:
         """Return the metrics that can be read from outside the process. Reading the others may start tasks."""

@@ -11,7 +11,7 @@ big-endian, and sizes in parentheses are in bytes.
                     u32, attested offset u64, floor u32, flush number u64, previous body CRC u32, body CRC u32, CRC u32
     record          payload length u32, type u8, range u64, replica u32, index u64, term u64, payload
 
-The lower 40 bits of a record's `range` are the range's id. Since cluster version 19, the upper 24 extend `replica`.
+The lower 40 bits of a record's `range` are the range's id. The upper 24 extend `replica`.
 
 The checksums form a chain, which breaks if a flush is inserted, missing or moved. A flush's body CRC is `crc32(body,
 crc32(header up to the flush number, previous body CRC))`. The first flush of a segment uses the segment header's CRC
