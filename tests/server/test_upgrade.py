@@ -1,21 +1,24 @@
-"""Tests of rolling upgrades and downgrades under load. The earlier releases are extracted from Git history."""
+"""Upgrades of real nodes from the earlier releases, which are extracted from the Git history."""
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 
 import pytest
 
 import txndb
 from tests.support.breadth import only_in_gate
 from tests.support.releases import RELEASES, extract
+from tests.support.waiting import wait_until
 from txndb.errors import StoreError
-from txndb.releases.versions import BINARY_VERSION, Since
+from txndb.releases.versions import BINARY_VERSION, PREVIOUS_VERSION
 from txndb.testing.cluster import free_port
 from txndb.tools.localcluster import LocalNode, wait_replicated
 
-VERSIONS_IN_GATE = (min(RELEASES), max(RELEASES))
+pytestmark = [pytest.mark.process, pytest.mark.old_releases]
 
+OLD_VERSIONS = [version for version in RELEASES if version < PREVIOUS_VERSION]
+TABLE = "CREATE TABLE t (k int PRIMARY KEY, v text, n serial UNIQUE); CREATE INDEX ON t (v)"
 DEFINITIONS = """CREATE EXTENSION citext; CREATE TABLE parent (k int PRIMARY KEY, name citext CHECK (name <> ''));
     CREATE TABLE child (k int REFERENCES parent ON DELETE CASCADE); CREATE UNIQUE INDEX ON child ((k + 1)) WHERE k > 0;
     CREATE VIEW named AS SELECT k FROM parent JOIN child USING (k) WHERE name = 'ANN'"""
@@ -34,102 +37,153 @@ def use_definitions(nodes):
             assert conn.execute("TABLE child").fetchall() == []
 
 
+class Cluster:
+    """Three nodes, each of which runs either an earlier release or this one."""
+
+    def __init__(self, directory, stack, version):
+        extract(RELEASES[version], directory, "txndb")
+        self.old = {"PYTHONPATH": str(directory), "PYTHONSAFEPATH": "1"}
+        self.nodes = {}
+        self._directory = directory
+        self._stack = stack
+        self._ports = {}
+
+    def spawn(self, number, release, *options):
+        """Start a node. `release` is `self.old`, or None for this release."""
+        others = [self._ports[other]["rpc"] for other in self.nodes if other != number]
+        free = {name: f"127.0.0.1:{free_port()}" for name in ("sql", "rpc", "http")}
+        ports = self._ports.setdefault(number, free)
+        node = LocalNode(number, self._directory / str(number), options, environment=release, **ports)
+        self.nodes[number] = node
+        self._stack.callback(node.kill)
+        node.spawn(others)
+        return node
+
+    def run(self, number, release, *options):
+        if number in self.nodes and self.nodes[number].is_running:
+            assert self.nodes[number].stop() == 0
+        self.spawn(number, release, *options).wait_ready(90)
+
+    def found(self, *options):
+        for number in (1, 2, 3):
+            self.run(number, self.old, *options)
+        wait_replicated(list(self.nodes.values()))
+        self.query(1, TABLE, "ALTER TABLE t SPLIT AT VALUES (0)")
+
+    def query(self, number, *statements):
+        with txndb.connect(self.nodes[number].url, autocommit=True) as conn:
+            cursor = [conn.execute(sql) for sql in statements][-1]
+            return cursor.description and cursor.fetchall()
+
+    def versions(self, *numbers):
+        return {self.nodes[number].status()["cluster_version"] for number in numbers}
+
+
 @pytest.fixture
-def old(tmp_path, version):
-    """Extract an earlier release, and return the environment variables that make a node run it."""
-    extract(RELEASES[version], tmp_path, "txndb")
-    return {"PYTHONPATH": str(tmp_path), "PYTHONSAFEPATH": "1"}
+def stack():
+    with ExitStack() as stack:
+        yield stack
 
 
-def write_pairs(url, acknowledged, stop, progress, is_starting):
-    """Until `stop` is set, insert two rows per statement, each into a different key range of the table.
+class Writer:
+    """A client of one node, which inserts two rows at a time, each into another range, and expects no error."""
 
-    The positive key of each successful INSERT is appended to `acknowledged`. The writer leaves more of the processor to
-    a node while the event `is_starting` is set.
-    """
-    key = 0
-    while not stop.wait(0.1 if is_starting.is_set() else 0.01):
-        key += 1
-        with suppress(txndb.OperationalError), txndb.connect(url, autocommit=True) as conn:
-            conn.execute("INSERT INTO t VALUES (%s, 'a'), (%s, 'b')", (key, -key))
-            acknowledged.append(key)
-            assert conn.execute("SELECT sum(k) FROM t WHERE v || 'x' <> 'c'").fetchall() == [(0,)]
-        with progress:
-            progress.notify()
+    def __init__(self, node, acknowledged):
+        self._url = node.url
+        self._acknowledged = acknowledged
+        self._stop = threading.Event()
+        self._pool = ThreadPoolExecutor(1)
+
+    def __enter__(self):
+        self._task = self._pool.submit(self._write)
+        self._wait_for_writes()
+
+    def __exit__(self, *error):
+        try:
+            self._wait_for_writes()
+        finally:
+            self._stop.set()
+            self._pool.shutdown()
+        self._task.result()
+
+    def _wait_for_writes(self):
+        goal = len(self._acknowledged) + 3
+        wait_until(lambda: self._task.done() or len(self._acknowledged) >= goal)
+
+    def _write(self):
+        with txndb.connect(self._url, autocommit=True) as conn:
+            while not self._stop.wait(0.05):
+                key = len(self._acknowledged) + 1
+                conn.execute("INSERT INTO t VALUES (%s, 'a'), (%s, 'b')", (key, -key))
+                self._acknowledged.append(key)
+                assert conn.execute("SELECT sum(k) FROM t WHERE v || 'x' <> 'c'").fetchall() == [(0,)]
 
 
-@pytest.mark.process
+def test_rolling_upgrade_and_rollback_fail_no_client_of_another_node(tmp_path, stack):
+    cluster = Cluster(tmp_path, stack, PREVIOUS_VERSION)
+    acknowledged = []
+
+    def roll(numbers, *how):
+        for number in numbers:
+            with Writer(cluster.nodes[number % 3 + 1], acknowledged):
+                cluster.run(number, *how)
+
+    cluster.found()
+    cluster.query(1, "CREATE TABLE powers AS SELECT -18 AS n", "CREATE UNIQUE INDEX ON powers ((10.0 ^ n))")
+    roll((1,), None, "--hold-version", str(PREVIOUS_VERSION))
+    cluster.query(1, DEFINITIONS, 'CREATE INDEX ON parent ((name::text) COLLATE "en-x-icu")')
+    use_definitions(cluster.nodes.values())
+    roll((2, 3), None)
+    assert cluster.versions(1, 2, 3) == {PREVIOUS_VERSION}
+    roll((3, 2, 1), cluster.old)
+    use_definitions(cluster.nodes.values())
+    roll((1, 2, 3), None)
+    with Writer(cluster.nodes[1], acknowledged):
+        wait_until(lambda: cluster.versions(1, 2, 3) == {BINARY_VERSION})
+        jobs = "SELECT status FROM txndb_internal.jobs WHERE job_type = 'UPGRADE'"
+        wait_until(lambda: cluster.query(2, jobs) == [("succeeded",)])
+    cluster.query(3, "INSERT INTO powers VALUES (-19)")  # With the older results, both keys would be zero.
+    use_definitions(cluster.nodes.values())
+    with pytest.raises(StoreError, match=f"version {BINARY_VERSION}"):
+        cluster.run(3, cluster.old)
+    assert cluster.query(1, "SELECT k FROM t WHERE v = 'a' ORDER BY k") == [(key,) for key in acknowledged]
+    assert cluster.query(1, "INSPECT DATABASE") == []
+
+
 @pytest.mark.parametrize(
     "version",
     only_in_gate(
-        VERSIONS_IN_GATE, RELEASES, reason="The gate upgrades from the oldest and the newest release."
+        (min(OLD_VERSIONS), PREVIOUS_VERSION),
+        (*OLD_VERSIONS, PREVIOUS_VERSION),
+        reason="The gate upgrades from the oldest release, and from the previous one before it was finalized.",
     ),
 )
-@pytest.mark.old_releases
-def test_rolling_upgrade_and_downgrade_under_load_lose_no_writes(old, version, tmp_path):
-    nodes, acknowledged, stop, progress = {}, [], threading.Event(), threading.Condition()
-    is_starting = threading.Event()
-    with ExitStack() as stack:
+def test_older_cluster_is_upgraded_as_a_whole_and_shuts_out_an_old_node(tmp_path, stack, version):
+    cluster = Cluster(tmp_path, stack, version)
+    held = ("--hold-version", str(version - 1)) if version == PREVIOUS_VERSION else ()
+    cluster.found(*held)
+    cluster.query(1, "INSERT INTO t VALUES (1, 'a'), (-1, 'b')", *([DEFINITIONS] if version >= 3 else []))
+    with pytest.raises(StoreError, match=r"still runs an earlier release.*Stop all nodes"):
+        cluster.run(3, None)
+    with pytest.raises(StoreError, match=r"cannot join a cluster at version.*Stop all nodes"):
+        cluster.run(4, None)
+    del cluster.nodes[4]
+    cluster.run(3, cluster.old, *held)  # The refused attempt has changed nothing.
+    cluster.query(3, "INSERT INTO t VALUES (2, 'a'), (-2, 'b')")
 
-        def run(number, environment, *options):
-            if number in nodes:
-                assert nodes[number].stop() == 0
-            others = [node.info.rpc for node in nodes.values() if node.number != number]
-            ports = {
-                name: f"127.0.0.1:{free_port()}" for name in ("sql", "rpc", "http") if number not in nodes
-            }
-            nodes[number] = node = LocalNode(
-                number, tmp_path / str(number), options, environment=environment, **ports
-            )
-            stack.callback(node.kill)
-            is_starting.set()
-            node.spawn(others)
-            node.wait_ready(90)
-            is_starting.clear()
+    for node in cluster.nodes.values():
+        node.kill()
+    for node in [cluster.spawn(number, None) for number in (1, 2)]:
+        node.wait_ready(90)
+    assert cluster.versions(1, 2) == {PREVIOUS_VERSION}
+    returned = cluster.spawn(3, cluster.old, *held)
+    wait_until(lambda: "node 3 runs an earlier release" in returned.log_path.read_text())
+    cluster.query(1, "INSERT INTO t VALUES (3, 'a'), (-3, 'b')")
+    assert [cluster.nodes[number].status()["peers"] for number in (1, 2)] == [[2], [1]]
 
-        def until(done):
-            with progress:
-                assert progress.wait_for(done, 90)
-
-        def roll(numbers, *how):
-            for number in numbers:
-                run(number, *how)
-                until(lambda goal=len(acknowledged) + 3: load.done() or len(acknowledged) >= goal)
-
-        for number in (1, 2, 3):
-            run(number, old)
-        wait_replicated(list(nodes.values()))
-        url = "txndb://" + ",".join(node.info.sql for node in nodes.values())
-        with txndb.connect(url, autocommit=True) as conn:
-            conn.execute("CREATE TABLE t (k int PRIMARY KEY, v text, n serial UNIQUE); CREATE INDEX ON t (v)")
-            conn.execute("ALTER TABLE t SPLIT AT VALUES (0)")
-        load = stack.enter_context(ThreadPoolExecutor()).submit(
-            write_pairs, url, acknowledged, stop, progress, is_starting
-        )
-        stack.callback(stop.set)
-        roll((1,), None, "--hold-version", str(version))
-        # leaseholders on the old release may not know the citext type
-        with txndb.connect(nodes[1].url) as conn:
-            # The scan locks only keys that the writer has passed, because an older writer would abort it.
-            query = f"SELECT v FROM t WHERE k BETWEEN 1 AND {acknowledged[1]} AND v::citext = 'A' LIMIT 1"
-            assert conn.execute(query).fetchall() == [("a",)]
-            if version >= 3:
-                conn.execute(DEFINITIONS)
-            if version >= Since.COLLATIONS:
-                conn.execute('CREATE INDEX ON parent ((name::text) COLLATE "en-x-icu")')
-        use_definitions(nodes.values() if version >= 3 else ())
-        roll((2, 3), None)
-        roll((3, 2, 1), old)
-        roll((1, 2, 3), None)
-        until(lambda: all(node.status()["cluster_version"] == BINARY_VERSION for node in nodes.values()))
-        use_definitions(nodes.values() if version >= 3 else ())
-        stop.set()
-        load.result()
-        with txndb.connect(url) as conn:
-            assert 1 not in [row[0] for row in conn.execute("SHOW RANGES FROM TABLE t")]
-        with pytest.raises(
-            StoreError, match="identity is unreadable" if version == 1 else f"version {BINARY_VERSION}"
-        ):
-            run(3, old)
-        with txndb.connect(url) as conn:
-            assert {key for (key,) in conn.execute("SELECT k FROM t WHERE v = 'a'")} >= set(acknowledged)
+    returned.kill()
+    cluster.run(3, None)
+    wait_until(lambda: cluster.versions(1, 2, 3) == {BINARY_VERSION})
+    use_definitions(cluster.nodes.values() if version >= 3 else ())
+    assert cluster.query(3, "SELECT k FROM t WHERE v = 'a' ORDER BY k") == [(1,), (2,), (3,)]
+    assert cluster.query(3, "INSPECT DATABASE") == []

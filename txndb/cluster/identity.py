@@ -6,7 +6,6 @@ from contextlib import suppress
 
 import msgspec
 
-from txndb.cluster import compat
 from txndb.cluster.wire.messages import Member
 from txndb.encoding.keys import store_key
 from txndb.errors import CorruptionError, StoreError
@@ -14,6 +13,7 @@ from txndb.primitives.ids import NodeId
 from txndb.releases.versions import BINARY_VERSION
 from txndb.storage.engine import WriteBatch
 from txndb.storage.versioned import VersionedEngine
+from txndb.upgrades.identities import completed_identity
 
 IDENTITY_KEY = store_key(b"identity")
 MEMBERS_KEY = store_key(b"members")
@@ -33,10 +33,14 @@ class Identity(msgspec.Struct, frozen=True, array_like=True):
     incarnation: int
     error_bound_us: int
     latest_bound_us: int
-    off_host: bool | None = None
-    """Whether the members no longer share one host's clock, or None in old identities. Read it through `left_host`."""
-    settled_us: int | None = None
-    """The value of `settled_bound_us`. None in identities written before this field."""
+    left_host: bool = False
+    """Whether the node must assume that it has its own clock. Only then does `--clock auto` need a bound on the
+    clock's error.
+    """
+    settled_bound_us: int = 0
+    """A clock error bound that every member is known to use for both `earliest` and `latest` without a shared clock, or
+    0 if none is known.
+    """
     host_id: str | None = None
     """The host whose clock the node last trusted (`txndb.cluster.members.host_clock`), or None if unknown."""
     joining: bool = False
@@ -52,25 +56,9 @@ class Identity(msgspec.Struct, frozen=True, array_like=True):
     bound_number: int = 0
     """The number of the last change of the clock error bound that this node knows of (rule A4)."""
 
-    @property
-    def left_host(self) -> bool:
-        """Whether the node must assume that it has its own clock. Only then does `--clock auto` need a bound on the
-        clock's error.
-        """
-        return compat.infer_left_host(self.error_bound_us) if self.off_host is None else self.off_host
-
-    @property
-    def settled_bound_us(self) -> int:
-        """A clock error bound that every member is known to use for both `earliest` and `latest` without a shared
-        clock, or 0 if none is known.
-        """
-        if self.settled_us is None:
-            return compat.infer_settled_bound_us(self.latest_bound_us, left_host=self.left_host)
-        return self.settled_us
-
 
 class NewerIdentity(msgspec.Struct, frozen=True, array_like=True):
-    """The stored form of an identity whose store requires a cluster version above 1.
+    """The stored form of an identity, with the cluster version that its store requires.
 
     A version 1 binary has no version check, but it cannot decode this wrapper, and so refuses to start.
     """
@@ -99,8 +87,9 @@ def load_identity(engine: VersionedEngine, binary_version: int = BINARY_VERSION)
                 hint="Start it with the release that wrote it, or a later one.",
             )
         value = bytes(newer.identity)
+    hosts = {member.node: member.host_id for member in load_members(engine)}
     try:
-        return _decode_identity(value)
+        return _decode_identity(completed_identity(value, hosts.get))
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise CorruptionError(
             f"this node's stored identity is unreadable (the record of its node id and cluster id): {error}"
@@ -112,11 +101,11 @@ def save_identity(
 ) -> None:
     """Write the identity, atomically with the store's initial data if that is given. The caller syncs."""
     batch = initial_data if initial_data is not None else WriteBatch()
-    value = _encode(identity)
-    if identity.promised_version > 1:
-        needs = f"cluster version {identity.promised_version}"
-        value = _encode(NewerIdentity(needs, identity.promised_version, msgspec.Raw(value)))
-    batch.put(IDENTITY_KEY, value)
+    version = identity.promised_version
+    batch.put(
+        IDENTITY_KEY,
+        _encode(NewerIdentity(f"cluster version {version}", version, msgspec.Raw(_encode(identity)))),
+    )
     engine.write(batch)
 
 

@@ -36,9 +36,8 @@ from txndb.cluster.housekeeping.clock_keeper import ClockKeeper
 from txndb.cluster.housekeeping.purge import Purge
 from txndb.cluster.identity import Identity, load_identity, load_members, members_batch, save_identity
 from txndb.cluster.loop_watch import LoopWatch
-from txndb.cluster.members import host_clock, joining
+from txndb.cluster.members import host_clock, joining, old_clusters
 from txndb.cluster.members.claim import check_sole_process
-from txndb.cluster.members.compat import fill_in_host
 from txndb.cluster.members.membership import Membership, decommissioned
 from txndb.cluster.members.silence import SilentPeers
 from txndb.cluster.members.version import ClusterVersion
@@ -82,12 +81,11 @@ from txndb.ranges import api
 from txndb.ranges.contention import ContentionLog
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id, node_of
 from txndb.ranges.leaseholder.parts import Parts
-from txndb.ranges.lock_epochs import FIRST_EPOCHS, NO_EPOCHS
+from txndb.ranges.lock_epochs import FIRST_EPOCHS
 from txndb.ranges.locks import LockEntry
 from txndb.ranges.outputs import FetchLocks, OfferLocks
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import Effect, bootstrap_batch
-from txndb.releases.versions import Since
 from txndb.resources.scheduler import IS_ROUTED, TENANT
 from txndb.sql.large_values import CHARGED
 from txndb.sql.session.session import Session
@@ -138,7 +136,6 @@ class Node:
         self.finisher = Finisher(self.sender, self.spawn)
         self.membership = Membership(self)
         self.live_peers: dict[NodeId, None] = {}
-        self.introduced: dict[NodeId, None] = {}
         self._admitted = False
         self.transactions: dict[bytes, Attempt] = {}
         self.member_calls = member_calls.MemberCalls(self)
@@ -216,8 +213,16 @@ class Node:
                     hint="Start the nodes with txndb start --data DIRECTORY, and connect by their URL. "
                     "If the other nodes are lost for good, see txndb node recover --help.",
                 )
-            await check_sole_process(env, identity, members)
-            await node._take_identity(fill_in_host(identity, members), fresh=False)
+            try:
+                old_clusters.check_held_version(node.version.binary_version, identity)
+                running = await check_sole_process(env, identity, members)
+                await old_clusters.check_running_members(env, identity, running)
+            except StoreError:
+                node.engine.close()
+                raise
+            await node._take_identity(old_clusters.lifted(identity), fresh=False)
+            if identity.version < node.version_in_use:
+                env.event(f"raised the cluster version from {identity.version} to {node.version_in_use}")
             node.store.load()
         return node
 
@@ -343,8 +348,7 @@ class Node:
             incarnation=0,
             error_bound_us=bound_us,
             latest_bound_us=bound_us,
-            off_host=own_clock,
-            settled_us=0,
+            left_host=own_clock,
             host_id=self.options.host_id,
             promised_version=binary_version,
             version=binary_version,
@@ -353,13 +357,13 @@ class Node:
         replica = make_replica_id(NodeId(1), sequence)
         initial_data = WriteBatch()
         written_ts = Timestamp(1)  # The clock stands still until it is confirmed.
-        add_first_policy(initial_data, self.options.policy, binary_version, written_ts)
+        add_first_policy(initial_data, self.options.policy, written_ts)
         bootstrap_batch(
             initial_data,
             RangeDescriptor(RangeId(1), KEY_MIN, KEY_MAX, (replica,), 1, sequence + 1),
             replica,
             written_ts,
-            FIRST_EPOCHS if binary_version >= Since.LOCK_RECLAIM else NO_EPOCHS,
+            FIRST_EPOCHS,
         )
         await self._take_identity(identity, fresh=True, initial_data=initial_data)
         self.engine.extents.assume_no_garbage()
@@ -369,6 +373,7 @@ class Node:
     async def _acquire_identity(self, addresses: list[str]) -> None:
         """Get a node id from a member and store it. The node is not a member yet."""
         response = await joining.ask_to_join(self, addresses, id_only=True)
+        old_clusters.check_joined_version(response.version)
         identity = Identity(
             store_id=self._random_bytes(16),
             cluster_id=response.cluster_id,
@@ -376,8 +381,8 @@ class Node:
             incarnation=0,
             error_bound_us=response.error_bound_us,
             latest_bound_us=response.latest_bound_us,
-            off_host=response.off_host,
-            settled_us=response.settled_us,
+            left_host=response.off_host,
+            settled_bound_us=response.settled_us,
             host_id=self.options.host_id,
             joining=True,
             promised_version=response.promised_version,
@@ -562,7 +567,7 @@ class Node:
         if node in self.routes.silent:
             self.silent_peers.on_needed(node)
             raise UnavailableError(f"node {node} does not answer")
-        tenant = TENANT.get() if self.version_in_use >= Since.TENANTS else None
+        tenant = TENANT.get()
         answer = self.calls.call(node, range_id, request, tenant)
         recorder = self.store.recorder
         if recorder is None:

@@ -18,7 +18,8 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from txndb.cluster.environment import Environment
-from txndb.cluster.identity import RECOVERED_KEY, load_identity, load_members
+from txndb.cluster.identity import RECOVERED_KEY, load_identity, load_members, save_identity
+from txndb.cluster.members.old_clusters import lifted
 from txndb.cluster.placement.keeper import COPY_KEY, encode_policy, stored_policy
 from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.replicas.opening import open_log, reconcile_store
@@ -39,7 +40,6 @@ from txndb.ranges.state import (
     delete_state,
 )
 from txndb.ranges.state.ingests import first_ingest_batch
-from txndb.releases.versions import Since
 from txndb.resources.limits import APPLY_BYTES_MAX
 from txndb.sql.catalog import descriptors
 from txndb.sql.catalog.store import NEXT_ID_KEY, ROWID_KEY, decode_counter, descriptor_key, encode_counter
@@ -95,12 +95,6 @@ class QuorumRecovery:
         identity = load_identity(engine)
         if identity is None:
             raise StoreError("cannot recover ranges: the data directory contains no initialized node")
-        if identity.version < Since.PLACEMENT:
-            raise StoreError(
-                "recovery from loss of quorum needs cluster version 3, but this data directory is at "
-                f"version {identity.version}",
-                hint="Restore a backup into a new cluster.",
-            )
         self._policy = stored_policy(engine) or Policy()
         others = {*(member.node for member in load_members(engine)), *self._policy.stages} - {identity.node}
         if unknown_nodes := sorted(set(lost) - others):
@@ -112,7 +106,7 @@ class QuorumRecovery:
         self.node = identity.node
         self._engine = engine
         self._chosen = chosen
-        self._version = identity.version
+        self._identity = identity
         self._lost = {
             *lost,
             *(node for node, stage in self._policy.stages.items() if stage >= DecommissionStage.REFUSED),
@@ -208,7 +202,7 @@ class QuorumRecovery:
             node: max(self._policy.stage(node), DecommissionStage.REFUSED) for node in sorted(self._lost)
         }
         batch.put(COPY_KEY, encode_policy(replace(self._policy, stages=self._policy.stages | stages)))
-        self._engine.write(batch)
+        save_identity(self._engine, lifted(self._identity), batch)
         recovered: list[RangeId] = []
         while due := [finding.descriptor for finding in self.findings() if not finding.left_because]:
             # From left to right: a merge in a log must find its right range as it was frozen.
@@ -234,8 +228,6 @@ class QuorumRecovery:
         """Return why this node must not replace a lost range with an empty one, or "" if it may."""
         if descriptor.start < TABLES:
             return "it holds system data, without which the cluster cannot run. Restore a backup into a new cluster"
-        if self._version < Since.LOST_RANGES:
-            return f"that needs cluster version {Since.LOST_RANGES}. Restore a backup into a new cluster"
         for other in known:
             if other.overlaps(descriptor) and (other.generation > descriptor.generation or other in held):
                 return f"range {other.range_id} has some of its keys"

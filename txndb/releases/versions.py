@@ -14,6 +14,8 @@ BINARY_VERSION: Final = 23
 """The newest cluster version that this program understands. Each release that adds a format or a message raises it."""
 PREVIOUS_VERSION: Final = 22
 """The cluster version of the previous release, which is the oldest that this program runs at."""
+UNANNOUNCED_RELEASE: Final = 22
+"""The release that a peer is taken to run if it names none. Releases up to 0.22 do not tell their peers."""
 
 
 class Since:

@@ -40,7 +40,7 @@ import msgspec
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import StoreError, TxndbError
 from txndb.host.platform import host_id
-from txndb.releases.versions import RELEASE, Since
+from txndb.releases.versions import RELEASE
 from txndb.server.config import WILDCARD_HOSTS, ConfigError, Listener, ServerConfig, is_loopback, stable_ports
 from txndb.server.disk import descriptors
 from txndb.server.disk.datadir import DataDir, write_atomically
@@ -197,6 +197,7 @@ class NodeProcess:
                 logged = why
 
     async def _start(self) -> ReadyInfo:
+        from txndb.cluster.members.old_clusters import check_held_version
         from txndb.server.access.setup import Access
         from txndb.server.reload import Reloader
 
@@ -206,6 +207,8 @@ class NodeProcess:
                 "--init needs --join",
                 hint="List all nodes in --join. They are asked whether a cluster already exists.",
             )
+        if config.hold_version is not None:
+            check_held_version(config.hold_version)
         source = make_time_source(config.clock)
         self._limits, data_files = descriptors.fit(config.limits, stderr_event)
         in_memory = config.data_dir is None or config.store == "memory"
@@ -236,6 +239,7 @@ class NodeProcess:
         )
         environment.has_peers = lambda: bool(transport.peers)
         self._node = node = await self._open_node(environment)
+        transport.oldest_release = lambda: node.identity.promised_version
         self._reloader = Reloader(node, access, config.encryption, stderr_event)
         if self._parent is not None:
             self._parent.on_listening(self._advertised(rpc))
@@ -372,7 +376,6 @@ class NodeProcess:
         forward_cancel_requests(node, self._pg)
         if self._parent is None:
             return await bind("sql", listener, self._pg.start)
-        self._pg.can_forward_long_keys = lambda: node.version_in_use >= Since.LONG_CANCEL_KEYS
         self._parent.pass_clients_to(self._pg)
         return join_address(listener.host, listener.port)
 

@@ -89,6 +89,7 @@ async def _run(paths: Sequence[Path], offset_s: int | None, key_file: Path | Non
 def _open(stack: AsyncExitStack, path: Path) -> _StoppedNode:
     from txndb.cluster.clocks.offset import highest_stored_us, smallest_offset_us
     from txndb.cluster.identity import load_identity
+    from txndb.cluster.members.old_clusters import lifted
     from txndb.cluster.replicas.opening import open_log
     from txndb.server.disk.datadir import DataDir
     from txndb.server.embedded import NoPeers
@@ -107,7 +108,7 @@ def _open(stack: AsyncExitStack, path: Path) -> _StoppedNode:
     wall_us = environment.time.wall_us()
     lease_us = max(CATALOG_LEASE_US, CATALOG_LEASE_BOUNDS * identity.latest_bound_us)
     needed_us = smallest_offset_us(highest_us, wall_us, lease_us)
-    return _StoppedNode(path, engine, identity, wall_us, needed_s=-(-needed_us // 1_000_000))
+    return _StoppedNode(path, engine, lifted(identity), wall_us, needed_s=-(-needed_us // 1_000_000))
 
 
 def _store(nodes: Sequence[_StoppedNode], offset_s: int) -> None:

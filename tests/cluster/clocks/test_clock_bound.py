@@ -17,7 +17,6 @@ from txndb.clock.source import ErrorSource
 from txndb.cluster.clocks.bound import OUTGROWN_MAX_US, WIDEN_EARLIEST, WIDEN_LATEST, BoundCall
 from txndb.cluster.identity import (
     IDENTITY_KEY,
-    Identity,
     load_identity,
     load_members,
     save_identity,
@@ -228,11 +227,8 @@ def test_old_identity_record_without_host_fields_is_readable() -> None:
     """
     for bound_us in (0, 10_000):
         engine = migrated(MemoryEngine())
-        save_identity(engine, Identity(b"s", b"c", NodeId(2), 7, bound_us, bound_us))
-        written = engine.get(IDENTITY_KEY)
-        assert written is not None
         batch = WriteBatch()
-        batch.put(IDENTITY_KEY, msgspec.msgpack.encode(msgspec.msgpack.decode(written)[:6]))
+        batch.put(IDENTITY_KEY, msgspec.msgpack.encode([b"s", b"c", 2, 7, bound_us, bound_us]))
         engine.write(batch)
         identity = load_identity(engine)
         assert identity is not None

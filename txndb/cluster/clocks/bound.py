@@ -42,7 +42,6 @@ import msgspec
 
 from txndb.clock import Clock
 from txndb.clock.source import ErrorSource, TimeSource
-from txndb.cluster import compat
 from txndb.cluster.clocks.watch import compare
 from txndb.cluster.environment import Environment
 from txndb.cluster.identity import Identity
@@ -314,15 +313,12 @@ class ClockBound:
 
     async def learn(self, response: JoinResponse) -> None:
         """Adopt the clock error bound from a join response, because it may have been raised without this node."""
-        off_host = response.off_host
-        if off_host is None:
-            off_host = compat.infer_left_host(response.error_bound_us)
         await self._adopt(
             response.bound_number,
             response.error_bound_us,
             response.latest_bound_us,
-            off_host=off_host,
-            settled_us=response.settled_us or 0,
+            off_host=response.off_host,
+            settled_us=response.settled_us,
         )
 
     async def _adopt(
@@ -345,8 +341,8 @@ class ClockBound:
                 identity,
                 error_bound_us=max(identity.error_bound_us, earliest_us),
                 latest_bound_us=new_latest_us,
-                off_host=identity.left_host or off_host,
-                settled_us=min(max(identity.settled_bound_us, settled_us), new_latest_us),
+                left_host=identity.left_host or off_host,
+                settled_bound_us=min(max(identity.settled_bound_us, settled_us), new_latest_us),
                 bound_number=max(own_number, number),
             )
 
@@ -414,8 +410,8 @@ def _after_step(identity: Identity, call: BoundCall) -> Identity:
         identity,
         error_bound_us=earliest_us,
         latest_bound_us=latest_us,
-        off_host=identity.left_host or (call.off_host and call.step == WIDEN_LATEST),
-        settled_us=settled_us,
+        left_host=identity.left_host or (call.off_host and call.step == WIDEN_LATEST),
+        settled_bound_us=settled_us,
         bound_number=number,
     )
 

@@ -221,8 +221,7 @@ class BoundLowering:
             return msgspec.structs.replace(
                 identity,
                 latest_bound_us=min(identity.latest_bound_us, bound_us),
-                settled_us=min(identity.settled_bound_us, bound_us),
-                off_host=identity.left_host,
+                settled_bound_us=min(identity.settled_bound_us, bound_us),
                 bound_number=call.number,
             )
         raise UnavailableError(f"node {identity.node} needs a clock error bound above {bound_us} us")

@@ -23,6 +23,7 @@ from txndb.cluster.identity import Identity
 from txndb.cluster.wire.messages import Member
 from txndb.errors import DamagedError, StoreError, TxndbError, log_if_internal
 from txndb.primitives.ids import NodeId
+from txndb.releases.versions import BINARY_VERSION, UNANNOUNCED_RELEASE
 
 CLAIM_TIMEOUT_US = 1_000_000
 METHOD = "claim"
@@ -41,6 +42,8 @@ class ClaimAnswer(msgspec.Struct, frozen=True, array_like=True):
     cluster_id: bytes
     node: NodeId
     incarnation: int
+    release: int = UNANNOUNCED_RELEASE
+    """The `BINARY_VERSION` of the node that answers, whichever version it holds."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -52,13 +55,18 @@ def answer_claim(cluster_id: bytes, node: NodeId, members: dict[NodeId, Member],
     """Answer a starting process's `NodeClaim` with this member's id and the latest known incarnation of that node."""
     claim = _decode_claim(payload)
     member = members.get(claim.node)
-    return _encode(ClaimAnswer(cluster_id, node, member.incarnation if member is not None else 0))
+    return _encode(
+        ClaimAnswer(cluster_id, node, member.incarnation if member is not None else 0, BINARY_VERSION)
+    )
 
 
-async def check_sole_process(env: Environment, identity: Identity, members: list[Member]) -> None:
+async def check_sole_process(
+    env: Environment, identity: Identity, members: list[Member]
+) -> dict[str, ClaimAnswer]:
     """Raise `StoreError` when another process runs, or has run since, as the node of this directory.
 
-    `identity` is as the directory has it, before this start. Takes at most `CLAIM_TIMEOUT_US`.
+    `identity` is as the directory has it, before this start. Takes at most `CLAIM_TIMEOUT_US`. Return the answers
+    of the running members by their addresses.
     """
     claim = _encode(NodeClaim(identity.cluster_id, identity.node))
 
@@ -76,9 +84,12 @@ async def check_sole_process(env: Environment, identity: Identity, members: list
 
     addresses = [member.address for member in members if member.address]
     answers = await asyncio.gather(*[ask(address) for address in addresses])
-    for address, answer in zip(addresses, answers, strict=True):
-        if answer is None or answer.cluster_id != identity.cluster_id:
-            continue
+    running = {
+        address: answer
+        for address, answer in zip(addresses, answers, strict=True)
+        if answer is not None and answer.cluster_id == identity.cluster_id
+    }
+    for address, answer in running.items():
         if answer.node == identity.node:
             raise StoreError(
                 f"another process runs as node {identity.node} at {address}",
@@ -89,3 +100,4 @@ async def check_sole_process(env: Environment, identity: Identity, members: list
                 f"node {identity.node} was started again after this data directory was copied",
                 hint="The copy lacks the node's later Raft votes and log entries. Start an empty directory instead.",
             )
+    return running

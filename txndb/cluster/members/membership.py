@@ -19,7 +19,7 @@ import msgspec
 from txndb.cluster.clocks.bound import ClockBound
 from txndb.cluster.environment import Environment
 from txndb.cluster.identity import Identity
-from txndb.cluster.members import advertised, compat
+from txndb.cluster.members import advertised
 from txndb.cluster.members.addresses import parse_address
 from txndb.cluster.members.version import ClusterVersion
 from txndb.cluster.policy import DecommissionStage, Policy
@@ -107,9 +107,7 @@ class Membership:
             known = self.members.get(member.node)
             if known == member or self._node.policy.stage(member.node) is DecommissionStage.DECOMMISSIONED:
                 continue
-            if known is not None and compat.restores_binary_version(known, member):
-                self.add(member)
-            elif known is None or member.incarnation > known.incarnation:
+            if known is None or member.incarnation > known.incarnation:
                 self.add(member)
                 changed.append(member)
         if changed:

@@ -1,17 +1,19 @@
 """The cluster version: what every member's binary understands. Log commands, messages and formats change with it.
 
-Each binary supports `BINARY_VERSION` and all earlier versions, and announces that with its address. When all members
+A binary supports `PREVIOUS_VERSION` and `BINARY_VERSION`, and announces that with its address. When all members
 support a newer version than the cluster's, the member that leads range 1 raises it, in two steps:
 
-1. Every member *promises* it: it syncs to its store that older binaries can no longer open the store.
+1. Every member *promises* it: it syncs to its store that older binaries can no longer open the store, and
+   refuses their connections.
 2. When all have, each takes the version *into use*: it may now write and send what the version introduced.
 
 So nodes of two releases serve together, a feature is used only when every member understands it, and a downgrade is
-possible until the last node runs the new binary. A member that is down prevents the raise.
+possible until the last node runs the new binary. A member that is down prevents the raise. Older clusters
+get to `PREVIOUS_VERSION` without these steps (`txndb.cluster.members.old_clusters`).
 
 Invariants:
 1. On each member, `in use` <= `promised` <= its binary's version, and neither ever decreases.
-2. If a version is in use on one member, every member has promised it.
+2. If a version is in use on one member, every member has promised it, or is shut out until it has.
 3. A member syncs both to its identity before it answers.
 
 A raise may fail at any step, and be repeated. If a member is admitted during a raise, either a step reaches a member

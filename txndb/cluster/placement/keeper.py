@@ -37,7 +37,7 @@ def stored_policy(engine: VersionedEngine) -> Policy | None:
     return None if value is None else decode_policy(value)
 
 
-def add_first_policy(batch: WriteBatch, policy: Policy, cluster_version: int, at: Timestamp) -> None:
+def add_first_policy(batch: WriteBatch, policy: Policy, at: Timestamp) -> None:
     """Add the policy row of a new cluster to its first batch, if an absent row would mean something else."""
     first = replace(policy, default=replace(policy.default, range_max_bytes=DEFAULT_ZONE.range_max_bytes))
     if first != policy:

@@ -367,10 +367,10 @@ class JoinResponse(msgspec.Struct, frozen=True, array_like=True):
     latest_bound_us: int
     members: list[Member]
     descriptors: list[RangeDescriptor]
-    off_host: bool | None = None
-    """Whether members have stopped sharing a clock, or None if unspecified."""
-    settled_us: int | None = None
-    """A clock error bound that every member uses, or None if unspecified."""
+    off_host: bool = False
+    """Whether members have stopped sharing a clock."""
+    settled_us: int = 0
+    """A clock error bound that every member uses, or 0 if none is known."""
     promised_version: int = 1
     version: int = 1
     time_offset_us: int = 0

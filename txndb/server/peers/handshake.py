@@ -17,6 +17,7 @@ import msgspec
 from txndb.cluster.wire.envelopes import PROTOCOL_VERSION
 from txndb.cluster.wire.packets import encode_packet
 from txndb.errors import ProtocolError
+from txndb.releases.versions import UNANNOUNCED_RELEASE
 
 MAGIC: Final = b"TXNF"
 HTTP2_MAGIC: Final = b"PRI "
@@ -32,6 +33,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     node: int
     incarnation: int
     to: int
+    release: int = UNANNOUNCED_RELEASE
+    """The node's `BINARY_VERSION`, whichever version it holds."""
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True):
@@ -41,6 +44,7 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True):
     node: int
     incarnation: int
     error: str = ""
+    release: int = UNANNOUNCED_RELEASE
 
 
 _HELLO: Final = msgspec.msgpack.Decoder(Hello)

@@ -30,6 +30,7 @@ from txndb.cluster.wire.packets import PACKET_BYTES_MAX, PacketReader, encode_pa
 from txndb.errors import ProtocolError
 from txndb.host import platform
 from txndb.primitives.ids import NodeId
+from txndb.releases.versions import BINARY_VERSION, PREVIOUS_VERSION
 from txndb.resources.limits import PEER_QUEUE_BYTES_MAX, UNIDENTIFIED_MAX
 from txndb.server.access.layer import TlsLayer
 from txndb.server.peers.handshake import (
@@ -82,13 +83,21 @@ class LocalEndpoint:
         receiver: FrameReceiver,
         event: Callable[[str], None],
         new_tunnel: Callable[[], Tunnel | None] = lambda: None,
+        oldest_release: Callable[[], int] = lambda: PREVIOUS_VERSION,
     ) -> None:
         self.new_tunnel = new_tunnel
+        self._oldest_release = oldest_release
         self.node = node
         self.incarnation = incarnation
         self.cluster_id = cluster_id
         self.receiver = receiver
         self.event = event
+
+    def release_refusal(self, peer: int, release: int) -> str:
+        """Return why a peer's release may not exchange frames with this node, or "" if it may."""
+        if release >= (oldest := self._oldest_release()):
+            return ""
+        return f"node {peer} runs an earlier release than the cluster allows. Start it on release 0.{oldest}"
 
 
 def tune_socket(transport: asyncio.Transport) -> None:
@@ -326,7 +335,7 @@ class Peer:
 
     async def _connect(self, ip_address: str, port: int) -> _Outgoing:
         local = self._local
-        hello = Hello(VERSION, local.cluster_id, local.node, local.incarnation, self.node)
+        hello = Hello(VERSION, local.cluster_id, local.node, local.incarnation, self.node, BINARY_VERSION)
         connection = _Outgoing(hello, local.new_tunnel())
         try:
             await self._loop.create_connection(lambda: connection, ip_address, port)
@@ -335,6 +344,8 @@ class Peer:
                 raise ProtocolError(welcome.error)
             if welcome.node != self.node:
                 raise ProtocolError(f"expected node {self.node} at this address, found node {welcome.node}")
+            if refusal := local.release_refusal(welcome.node, welcome.release):
+                raise ProtocolError(refusal)
         except BaseException:
             if connection.transport is not None:
                 connection.transport.abort()
@@ -414,7 +425,7 @@ class Incoming(asyncio.Protocol):
         error = self._registry.refusal(hello)
         local = self._registry.local
         node, incarnation = (local.node, local.incarnation) if local else (0, 0)
-        self.transport.write(encode_welcome(Welcome(VERSION, node, incarnation, error)))
+        self.transport.write(encode_welcome(Welcome(VERSION, node, incarnation, error, BINARY_VERSION)))
         if error or local is None:
             if local is not None and self._registry.is_new_refusal(hello.node, error):
                 self._registry.event(
@@ -477,7 +488,7 @@ class IncomingRegistry:
                 f"incarnation {hello.incarnation} of node {hello.node} is outdated: incarnation {known} has already "
                 "connected"
             )
-        return ""
+        return local.release_refusal(hello.node, hello.release)
 
     def add_unidentified(self, connection: Incoming) -> None:
         """Register a connection that has not sent its hello yet, or close it if there are too many of those."""

@@ -31,6 +31,7 @@ from txndb.cluster.environment import Receiver
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import ProtocolError, UnavailableError
 from txndb.primitives.ids import NodeId
+from txndb.releases.versions import PREVIOUS_VERSION
 from txndb.resources.limits import RPC_CONNECTIONS_MAX, UNIDENTIFIED_MAX
 from txndb.server.access.layer import TlsLayer, host_of
 from txndb.server.logs import RateLimitedLog, quoted
@@ -178,6 +179,8 @@ class ServerTransport:
     ) -> None:
         self.event = event
         self.certificates = certificates
+        self.oldest_release: Callable[[], int] = lambda: PREVIOUS_VERSION
+        """Returns the version that the node has promised. Peers of an earlier release are shut out."""
         self._log_limiter = RateLimitedLog()
         self._inner_tls: ssl.SSLContext | None = None
         self.unidentified: dict[_Unidentified, asyncio.Transport] = {}
@@ -220,7 +223,7 @@ class ServerTransport:
         `receiver`.
         """
         self._local = self.registry.local = LocalEndpoint(
-            node, incarnation, cluster_id, receiver, self.event, self._new_tunnel
+            node, incarnation, cluster_id, receiver, self.event, self._new_tunnel, self.oldest_release
         )
         if self._rpc_server is not None:
             self._rpc_server.cluster_id = cluster_id

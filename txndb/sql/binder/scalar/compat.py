@@ -17,7 +17,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.releases.versions import Since
 from txndb.sql.binder.scalar.variables import Uncorrected, with_older_meaning
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import FunctionDesc
@@ -45,8 +44,7 @@ def as_defined(st: BindContext, node: ast.Correctable, bound: Expr) -> Expr:
     is_stored = node.is_uncorrected or st.resolver is not None
     if not (is_stored and isinstance(bound, Call) and _may_differ(bound)):
         return bound
-    since = Since.CORRECTED_XML if bound.name in _XML_FUNCTIONS else Since.CORRECTED_EXPRESSIONS
-    if not st.corrects(node, since):
+    if not st.corrects(node):
         older = partial(call_uncorrected, bound.fn)
         return replace(bound, name=f"uncorrected {bound.name}", fn=older, source=None, operator=False)
     return bound
