@@ -66,7 +66,7 @@ def test_scalar_subquery_is_used_as_an_index_bound() -> None:
             "\n".join(row[0] for row in (await session.execute(f"EXPLAIN {sql}")).rows)
             for sql in ("DELETE FROM o WHERE a = (SELECT id FROM i ORDER BY id LIMIT 1)",)
         ]
-        assert "InitPlan 1 (returns $0)" in plan and "Index Cond: (a = $0)" in plan, plan
+        assert "InitPlan 1\n" in plan and "Index Cond: (a = (InitPlan 1).col1)" in plan, plan
         sql = "SELECT a FROM o WHERE a = (SELECT min(id) + 1 FROM i) AND b > (SELECT 1)"
         assert (await session.execute(sql)).rows == [(2,)]
         for value in ("(SELECT id FROM i WHERE id < 0)", "(SELECT NULL::int)"):

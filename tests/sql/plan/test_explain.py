@@ -64,7 +64,7 @@ def nodes(conn, sql):
         ("""SELECT * FROM t WHERE j @> '{"k": 5}'""", "Bitmap Heap Scan 1x1, Bitmap Index Scan 1x1"),
         (
             "SELECT (SELECT sum(a) FROM u i WHERE i.b <> o.b) FROM u o",
-            "Seq Scan 10x1, Aggregate 1x3, Seq Scan 7x3",
+            "Seq Scan 10x1, Aggregate 1x3, Seq Scan 6.67x3",
         ),
         (
             "WITH w AS MATERIALIZED (TABLE u) TABLE w UNION ALL TABLE w",
@@ -72,7 +72,7 @@ def nodes(conn, sql):
         ),
         (
             "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r WHERE n < 5) TABLE r",
-            "CTE Scan 5x1, Recursive Union 5x1, Result 1x1, WorkTable Scan 1x5",
+            "CTE Scan 5x1, Recursive Union 5x1, Result 1x1, WorkTable Scan 0.8x5",
         ),
         (
             "WITH w AS (UPDATE u SET b = b WHERE a < 3 RETURNING a) TABLE w",
@@ -82,7 +82,7 @@ def nodes(conn, sql):
 )
 def test_explain_analyze_reports_actual_rows_and_loops(conn, sql, expected):
     found = nodes(conn, sql)
-    assert ", ".join(f"{n['Node Type']} {n['Actual Rows']}x{n['Actual Loops']}" for n in found) == expected
+    assert ", ".join(f"{n['Node Type']} {n['Actual Rows']:g}x{n['Actual Loops']}" for n in found) == expected
     assert all(0 <= node["Actual Startup Time"] <= node["Actual Total Time"] for node in found)
 
 
@@ -139,7 +139,7 @@ def test_explain_verbose_of_nested_expressions_does_not_grow_exponentially(conn)
 def test_explain_reports_planning_and_execution_time(conn):
     number = r"\d+\.\d{3}"
     assert re.fullmatch(
-        rf"Result  \(cost=0.00..0.\d\d rows=1 width=4\) \(actual time={number}\.\.{number} rows=1 loops=1\)\n"
+        rf"Result  \(cost=0.00..0.\d\d rows=1 width=4\) \(actual time={number}\.\.{number} rows=1\.00 loops=1\)\n"
         rf"Planning Time: {number} ms\nExecution Time: {number} ms",
         text(conn, "ANALYZE SELECT 1"),
     )

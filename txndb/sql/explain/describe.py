@@ -62,7 +62,6 @@ class PlanDescriber:
         self._ctes: dict[int, Node] = {}
         self._recursions: dict[int, str] = {}
         self._subplan_numbers = count(1)
-        self._init_plan_params = count()
 
     def tree(self) -> Node:
         """Return the root node, with the CTEs as its init plans."""
@@ -185,8 +184,10 @@ class PlanDescriber:
     def _subquery(self, operator: ph.ApplyRows, wanted: Wanted) -> Node:
         printer = self._printer
         first_slot = operator.input.width
+        number = None
         if operator.first is not None:
-            printer.outer_params[operator.first] = f"${next(self._init_plan_params)}"
+            number = next(self._subplan_numbers)
+            printer.outer_params[operator.first] = f"(InitPlan {number}).col1"
         node = self._input(operator.input, wanted, (column for column, _ in operator.outer))
         printer.outer_params |= {index: printer.text(column, ()) for column, index in operator.outer}
         subplan = self._whole(operator.subplan)
@@ -199,13 +200,13 @@ class PlanDescriber:
                 subplan,
                 {},
             )
-        number = next(self._subplan_numbers)
+        number = number or next(self._subplan_numbers)
         if operator.outer or operator.kind == ApplyKind.SET:
             text = f"({'' if operator.outer else 'hashed '}SubPlan {number})"
             node.attach(subplan, "SubPlan", f"SubPlan {number}")
         else:
-            text = printer.outer_params.get(operator.first or 0) or f"${next(self._init_plan_params)}"
-            node.attach(subplan, "InitPlan", f"InitPlan {number} (returns {text})")
+            text = f"(InitPlan {number}).col1"
+            node.attach(subplan, "InitPlan", f"InitPlan {number}")
         if operator.keyed is not None:
             hashed = self._whole(operator.keyed.subplan)
             other = next(self._subplan_numbers)

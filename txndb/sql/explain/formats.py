@@ -76,7 +76,7 @@ def _actuals(actual: Actual, style: Style) -> Properties:
         "Actual Startup Time": milliseconds(actual.startup_us / loops),
         "Actual Total Time": milliseconds(actual.total_us / loops),
     }
-    counts = {"Actual Rows": round(actual.rows / loops), "Actual Loops": actual.loops}
+    counts = {"Actual Rows": Decimal(f"{actual.rows / loops:.2f}"), "Actual Loops": actual.loops}
     return times | counts if style.timing else {**counts}
 
 
@@ -131,6 +131,7 @@ def _properties(node: Node, style: Style, *, is_root: bool = True) -> Properties
         made |= _estimates(node)
     if node.actual is not None:
         made |= _actuals(node.actual, style)
+    made["Disabled"] = False
     made |= _details(node, style)
     if node.children:
         made["Plans"] = [_properties(child, style, is_root=False) for child in node.children]
