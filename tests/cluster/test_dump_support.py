@@ -43,7 +43,7 @@ def test_another_node_reads_the_data_and_the_catalog_of_an_exported_snapshot() -
     assert sqlstate_of(world, world.connect(3, "other"), *importing) == "0A000"
     world.execute(exporter, "COMMIT")
     assert world.execute(importer, "TABLE t") == [(1, 10)]
-    assert sqlstate_of(world, world.connect(3), *importing) == "22023"
+    assert sqlstate_of(world, world.connect(3), *importing) == "42704"
     world.execute(exporter, "BEGIN", *[EXPORT] * EXPORTED_SNAPSHOTS_MAX)
     assert sqlstate_of(world, exporter, EXPORT) == "54000"
 

@@ -195,7 +195,7 @@ def test_statements_within_the_depth_limit_parse() -> None:
 
 def test_psql_catalog_queries_parse(postgres_records) -> None:
     queries = catalog_queries(postgres_records)
-    assert len(queries) == 166
+    assert len(queries) == 169
     for sql in queries:
         parse(sql)
 

@@ -217,6 +217,8 @@ def _compute(case: Case, ctx: Context) -> tuple[SqlType, Any]:
 
 
 def _call(resolved: Any, types: list[SqlType], values: list[Any], ctx: Context) -> Any:
+    if resolved.revision is not None:  # Only stored definitions can have the earlier form.
+        resolved = resolved.revised_form()
     values = [
         coerce(have, want, value, ctx, "implicit")
         for have, want, value in zip(types, resolved.arg_types, values, strict=True)

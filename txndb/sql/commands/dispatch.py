@@ -263,9 +263,7 @@ _NAMES = frozenset(
     )
 )
 _ERRORS_WITHOUT_POSITION: dict[type, frozenset[str]] = {
-    ast.CreateDomain: frozenset(
-        (SqlState.SYNTAX_ERROR, SqlState.UNDEFINED_COLUMN, SqlState.UNDEFINED_OBJECT)
-    ),
+    ast.CreateDomain: frozenset((SqlState.UNDEFINED_COLUMN,)),
     ast.CreateIndex: _NAMES - {SqlState.UNDEFINED_COLUMN},
     ast.Cluster: _NAMES,
     ast.Reindex: _NAMES,

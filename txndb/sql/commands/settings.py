@@ -8,7 +8,7 @@ from functools import partial
 
 import msgspec
 
-from txndb.errors import sql_error
+from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.releases.versions import Since
@@ -83,7 +83,10 @@ async def _set(session: Session, block: Block | None, name: str, value: str | No
 
 async def _qualified_configuration(session: Session, block: Block | None, value: str) -> str:
     """Return the name of a user's text search configuration with its schema. Raise 22023 if there is none."""
-    parts = split_name(value)
+    try:
+        parts = split_name(value)
+    except SqlError:
+        raise SETTINGS["default_text_search_config"].invalid(value) from None
     async with session.context.using_newest_catalog(block) as catalog:
         oid = find_search_oid(CatalogContext(catalog, session.context.info), "regconfig", parts)
         if oid is None:

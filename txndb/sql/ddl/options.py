@@ -68,8 +68,13 @@ def with_parameters(desc: T, change: ast.SetOptions) -> T:
         if name == BUCKET_COUNT and isinstance(desc, IndexDesc):
             _check_may_shard(desc)
         found = STORAGE_PARAMETERS.get(name)
-        partitioned = isinstance(desc, TableDesc) and desc.strategy and not namespace
-        if found is None or (namespace or kind) not in found.context or partitioned:
+        if isinstance(desc, TableDesc) and desc.strategy and not namespace:
+            raise sql_error(
+                SqlState.WRONG_OBJECT_TYPE,
+                "cannot specify storage parameters for a partitioned table",
+                hint="Specify storage parameters for its leaf partitions instead.",
+            )
+        if found is None or (namespace or kind) not in found.context:
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'unrecognized parameter "{name}"')
         if names.count(qualified) > 1:
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'parameter "{name}" specified more than once')

@@ -96,14 +96,14 @@ def _for_both(t: SqlType, follow: Implementation, follow_text: Implementation) -
         f"{name}_object_agg",
         (ANY, ANY),
         final=pairs,
-        prepare="json_object_agg_transfn",
+        prepare=f"{name}_object_agg_transfn",
     )
     yield from added(
         16, aggregate(f"{name}_agg_strict", (ANYELEMENT,), final=items, prepare="json_agg_strict_transfn")
     )
     for suffix in ("_strict", "_unique", "_unique_strict"):
         final = partial(build.object_of_present_pairs, finish, is_unique="unique" in suffix)
-        prepare = "json_object_agg_strict_transfn" if "strict" in suffix else "json_object_agg_transfn"
+        prepare = f"{name}_object_agg{'_strict' if 'strict' in suffix else ''}_transfn"
         yield from added(
             16,
             aggregate(f"{name}_object_agg{suffix}", (ANY, ANY), final=final, prepare=prepare),
@@ -207,6 +207,13 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     _session("array_to_json", (ANYARRAY, BOOL), JSON, with_types(build.array_to_json), optional=1),
     _session("json_agg_transfn", (ANYELEMENT,), TEXT, with_types(build.item_text), strict=False),
     _session("json_object_agg_transfn", (ANY, ANY), TEXT, with_types(build.pair_text), strict=False),
+    _session(
+        "jsonb_object_agg_transfn",
+        (ANY, ANY),
+        TEXT,
+        with_types(partial(build.jsonb_pair_text, build.pair_text)),
+        strict=False,
+    ),
     *added(
         16,
         _session(
@@ -217,6 +224,13 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
             (ANY, ANY),
             TEXT,
             with_types(build.strict_pair_text),
+            strict=False,
+        ),
+        _session(
+            "jsonb_object_agg_strict_transfn",
+            (ANY, ANY),
+            TEXT,
+            with_types(partial(build.jsonb_pair_text, build.strict_pair_text)),
             strict=False,
         ),
     ),

@@ -127,15 +127,9 @@ def build_array(finish: Finish, types: Types, ctx: EvalContext, *values: Datum) 
     return finish("[" + joined(", ", (write(t, v, ctx) for t, v in zip(types, values, strict=True))) + "]")
 
 
-def _key_text(sql_type: SqlType, value: Datum, ctx: EvalContext, position: int = 0) -> str:
-    if value is None and position:
-        raise sql_error(
-            SqlState.INVALID_PARAMETER_VALUE,
-            f"argument {position} cannot be null",
-            hint="Object keys should be text.",
-        )
+def _key_text(sql_type: SqlType, value: Datum, ctx: EvalContext) -> str:
     if value is None:
-        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "field name must not be null")
+        raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "null value not allowed for object key")
     if sql_type.kind in (ValueKind.ARRAY, ValueKind.RECORD) or sql_type.oid in (JSON.oid, JSONB.oid):
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE, "key value must be scalar, not array, composite, or json"
@@ -153,8 +147,12 @@ def build_object(type_name: str, finish: Finish, types: Types, ctx: EvalContext,
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE, "argument list must have even number of elements", hint=hint
         )
+    if type_name == "jsonb":
+        for at in range(0, len(values), 2):
+            if values[at] is None:
+                raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"argument {at + 1}: key must not be null")
     parts = (
-        f"{_key_text(types[i], values[i], ctx, i + 1)} : {write(types[i + 1], values[i + 1], ctx)}"
+        f"{_key_text(types[i], values[i], ctx)} : {write(types[i + 1], values[i + 1], ctx)}"
         for i in range(0, len(values), 2)
     )
     return finish("{" + joined(", ", parts) + "}")
@@ -213,6 +211,15 @@ def strict_pair_text(types: Types, ctx: EvalContext, key: Datum, value: Datum) -
     return _key_text(types[0], key, ctx) if value is None else pair_text(types, ctx, key, value)
 
 
+def jsonb_pair_text(
+    text_of: Callable[..., str], types: Types, ctx: EvalContext, key: Datum, value: Datum
+) -> str:
+    """Adapt `pair_text` or its strict variant to `jsonb_object_agg`, which has its own error for a NULL key."""
+    if key is None:
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "field name must not be null")
+    return text_of(types, ctx, key, value)
+
+
 def present_pairs(pairs: list[str], *, is_unique: bool) -> list[str]:
     """Return the pairs that have a value. With `is_unique`, raise 22030 if any two have the same key."""
     keys = set()
@@ -254,8 +261,6 @@ def construct_object(
     types: Types, ctx: EvalContext, skips_nulls: bool, is_unique: bool, *values: Datum
 ) -> str:
     """Implement JSON_OBJECT. `values` are alternating keys and values."""
-    if any(key is None for key in values[::2]):
-        raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "null value not allowed for object key")
     text_of = strict_pair_text if skips_nulls else pair_text
     pairs = [text_of(types[at : at + 2], ctx, *values[at : at + 2]) for at in range(0, len(values), 2)]
     return "{" + joined(", ", present_pairs(pairs, is_unique=is_unique)) + "}"

@@ -7,6 +7,7 @@ what may still change.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 
 import msgspec
@@ -104,14 +105,14 @@ async def import_snapshot(transactions: Transactions, block: Block, identifier: 
     if block.isolation in WEAK_LEVELS:
         message = "a snapshot-importing transaction must have isolation level SERIALIZABLE or REPEATABLE READ"
         raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message)
+    if not re.fullmatch(r"[0-9A-F-]*", identifier):
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'invalid snapshot identifier: "{identifier}"')
     info = transactions.context.info
     sessions = (await info.backend.sessions.survey()).sessions
     exporter = next((session for session in sessions if identifier and identifier in session.snapshots), None)
     if exporter is None:
         hint = "The transaction that has exported a snapshot must still be open."
-        raise sql_error(
-            SqlState.INVALID_PARAMETER_VALUE, f'invalid snapshot identifier: "{identifier}"', hint=hint
-        )
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f'snapshot "{identifier}" does not exist', hint=hint)
     if exporter.database_id != info.database_id:
         raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "cannot import a snapshot from a different database")
     await use_snapshot(transactions, block, Timestamp(exporter.snapshots[identifier]))

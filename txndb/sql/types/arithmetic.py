@@ -22,7 +22,6 @@ from txndb.sql.types.datetime.interval import (
     Interval,
     add_to_timestamp,
     add_to_timestamptz,
-    infinite_sign,
     negate,
 )
 from txndb.sql.types.numeric.decimals import division_by_zero
@@ -202,8 +201,6 @@ def date_sub_interval(days: int, span: Interval) -> int:
 
 
 def timestamp_sub_interval(stamp_us: int, span: Interval) -> int:
-    if calendar.is_infinite(stamp_us) and not infinite_sign(span):
-        return stamp_us
     return add_to_timestamp(stamp_us, negate(span))
 
 
@@ -212,8 +209,6 @@ def timestamptz_add_interval(ctx: EvalContext, stamp_us: int, span: Interval) ->
 
 
 def timestamptz_sub_interval(ctx: EvalContext, stamp_us: int, span: Interval) -> int:
-    if calendar.is_infinite(stamp_us) and not infinite_sign(span):
-        return stamp_us
     return add_to_timestamptz(stamp_us, negate(span), ctx.zone)
 
 

@@ -409,7 +409,7 @@ OIDVECTOR: Final = _internal(
     30, 1013, "oidvector", "A", Representation(ValueKind.ARRAY), element=OID.oid, storage="p"
 )
 PG_NODE_TREE: Final = _internal(194, 0, "pg_node_tree", "Z", values.TEXT)
-ACLITEM: Final = _internal(1033, 1034, "aclitem", "U", values.TEXT._replace(length=12))
+ACLITEM: Final = _internal(1033, 1034, "aclitem", "U", values.TEXT._replace(length=16), align="d")
 REFCURSOR: Final = _internal(1790, 2201, "refcursor", "U", values.TEXT)
 UNKNOWN: Final = _internal(705, 0, "unknown", "X", values.TEXT._replace(length=-2), align="c")
 CSTRING: Final = _internal(2275, 1263, "cstring", "P", values.TEXT._replace(length=-2), align="c")

@@ -151,7 +151,7 @@ def bind_default(st: BindContext, column: ColumnDesc, expr: ast.Expr) -> Expr:
     """Bind an expression as the default value of a column."""
     binder = ExprBinder(st, Scope(), no_rows, clause="DEFAULT expressions")
     resolves_names = st.resolves_names
-    value = assign(st, binder.bind(expr), column, start_of(expr))
+    value = assign(st, binder.bind(expr), column, 0)
     st.resolves_names = resolves_names  # An insert into a serial column must not wait for unrelated DDL.
     return value
 

@@ -145,7 +145,7 @@ class BindsQueries(Protocol):
 
 
 def no_rows(query: ast.Query, scope: Scope) -> tuple[Logical, list[str]]:
-    raise FeatureNotSupportedError("cannot use subquery in this expression", position=query.pos)
+    raise FeatureNotSupportedError("cannot use subquery in this expression")
 
 
 class ExprBinder:

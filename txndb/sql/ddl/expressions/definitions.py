@@ -52,7 +52,6 @@ from txndb.sql.optimizer.rules.fold_constants import fold
 from txndb.sql.parse import ast, parse
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import Call, CheckElements, Col, Const, Expr, IsDistinct, Untyped, columns_of, walk
-from txndb.sql.plan.logical import Logical
 from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import type_by_oid
@@ -134,7 +133,17 @@ def define_query(st: BindContext, query: ast.Query) -> Definition:
 
 def define_default(st: BindContext, column: ColumnDesc, expr: ast.Expr) -> Definition:
     def bind(syntax: ast.Expr) -> None:
-        value = bind_default(st, column, syntax)
+        try:
+            value = bind_default(st, column, syntax)
+        except SqlError as error:
+            columns = [one.pos for one in nodes_in(syntax) if isinstance(one, ast.ColumnRef)]
+            if (
+                error.code in (SqlState.UNDEFINED_COLUMN, SqlState.UNDEFINED_TABLE)
+                and error.position in columns
+            ):
+                message = "cannot use column reference in DEFAULT expression"
+                raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message, position=error.position) from None
+            raise
         # As in PostgreSQL, the elements of an array literal are checked against their domain when it is parsed.
         if isinstance(value, CheckElements) and isinstance(syntax, ast.Literal):
             try:
@@ -286,16 +295,12 @@ def bind_index_expression(st: BindContext, table: TableDesc, expr: ast.Expr, cla
     return bound
 
 
-def _no_subquery(query: ast.Query, scope: Scope) -> tuple[Logical, list[str]]:
-    raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "cannot use subquery in this expression")
-
-
 def row_binder(st: BindContext, table: TableDesc, clause: str = "check constraints") -> ExprBinder:
     """Return a binder of expressions over a stored row. The id of each column is its position."""
     cols = [Col(column_type(column), column.position, column.name) for column in table.columns]
     scope = Scope.of_table(table.name, table, cols)
     name_stored_columns(scope.columns, table, OWN_TABLE, 0)
-    return ExprBinder(st, scope, _no_subquery, clause=clause)
+    return ExprBinder(st, scope, no_rows, clause=clause)
 
 
 def value_binder(st: BindContext, table: TableDesc, clause: str = "check constraints") -> ExprBinder:

@@ -84,7 +84,7 @@ async def create_routine(c: DdlContext, node: CreateRoutine) -> str:
     check_language(made.language)
     if body is None:
         raise _invalid("no function body specified")
-    _check_arguments(made)
+    _check_arguments(made, node.formals)
     _check_types(made)
     old = _same_signature(c, made)
     made = await store_routine(c, made, or_replace=node.or_replace)
@@ -117,11 +117,15 @@ async def store_routine(c: DdlContext, made: FunctionDesc, *, or_replace: bool) 
 
 
 def _typed(c: DdlContext, node: ast.TypeName | TypeOfColumn) -> ArgumentDesc:
-    with nullcontext() if isinstance(node, TypeOfColumn) else located_in(Body("")):
-        type_, domain_id = declared_type(c.statement(), node)
+    type_, domain_id = declared_type(c.statement(), node)
     if isinstance(node, TypeOfColumn):
         c.note(f"type reference {'.'.join(node.parts)}%TYPE converted to {type_.base}")
     return ArgumentDesc("", type_.oid, domain_id)
+
+
+def _typed_without_position(c: DdlContext, node: ast.TypeName | TypeOfColumn) -> ArgumentDesc:
+    with nullcontext() if isinstance(node, TypeOfColumn) else located_in(Body("")):
+        return _typed(c, node)
 
 
 def argument_of(c: DdlContext, formal: Formal) -> ArgumentDesc:
@@ -129,7 +133,7 @@ def argument_of(c: DdlContext, formal: Formal) -> ArgumentDesc:
     if formal.default is None:
         return made
     if formal.mode in "ot":
-        raise _invalid("only input parameters can have default values")
+        raise _invalid("only input parameters can have default values", formal.pos)
     return replace(made, default=define_argument_default(c.statement(), made, formal.default))
 
 
@@ -138,7 +142,7 @@ def _result(c: DdlContext, node: CreateRoutine, arguments: Sequence[ArgumentDesc
     if node.kind == ObjectKind.PROCEDURE:
         return ArgumentDesc("", RECORD.oid if outputs else VOID.oid)
     implied = ArgumentDesc("", RECORD.oid) if len(outputs) > 1 else next(iter(outputs), None)
-    said = implied if node.returns is None else _typed(c, node.returns)
+    said = implied if node.returns is None else _typed_without_position(c, node.returns)
     if said is None:
         raise _invalid("function result type must be specified")
     if implied is not None and said != implied:
@@ -200,7 +204,7 @@ def _settings(
         return tuple(settings.items())
 
 
-def _check_arguments(function: FunctionDesc) -> None:
+def _check_arguments(function: FunctionDesc, formals: Sequence[Formal]) -> None:
     if len(function.inputs) > ARGUMENTS_MAX:
         raise sql_error(
             SqlState.TOO_MANY_ARGUMENTS, f"functions cannot have more than {ARGUMENTS_MAX} arguments"
@@ -211,14 +215,20 @@ def _check_arguments(function: FunctionDesc) -> None:
         for name in names:
             if names.count(name) > 1:
                 raise _invalid(f'parameter name "{name}" used more than once')
-    given = function.arguments if function.procedure else function.inputs
-    for at, argument in enumerate(given):
-        if at and argument.default is None and given[at - 1].default is not None:
-            raise _invalid("input parameters after one with a default value must also have defaults")
+    given = [
+        (argument, formal.pos)
+        for argument, formal in zip(function.arguments, formals, strict=True)
+        if function.procedure or argument.mode in "ibv"
+    ]
+    for at, (argument, position) in enumerate(given):
+        if at and argument.default is None and given[at - 1][0].default is not None:
+            raise _invalid(
+                "input parameters after one with a default value must also have defaults", position
+            )
         if argument.mode == "v" and at < len(given) - 1:
-            raise _invalid("VARIADIC parameter must be the last input parameter")
+            raise _invalid("VARIADIC parameter must be the last input parameter", position)
         if argument.mode == "v" and type_by_oid(argument.type_oid).kind != ValueKind.ARRAY:
-            raise _invalid("VARIADIC parameter must be an array")
+            raise _invalid("VARIADIC parameter must be an array", position)
 
 
 def _check_types(function: FunctionDesc) -> None:
@@ -318,7 +328,7 @@ def find_routine(
         if any(_types(function.inputs) != _types(found[0].inputs) for function in found):
             raise sql_error(SqlState.AMBIGUOUS_FUNCTION, f'{word} name "{which.name}" is not unique')
         return found[0]
-    given = [_typed(c, formal.type) for formal in which.formals if formal.mode != "o"]
+    given = [_typed_without_position(c, formal.type) for formal in which.formals if formal.mode != "o"]
     spelled = f"{which.name}({', '.join(argument_type(c.catalog, one) for one in given)})"
     for function in found:
         if _types(given) in (_types(function.inputs), function.procedure and _types(function.arguments)):

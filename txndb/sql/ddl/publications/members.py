@@ -117,8 +117,8 @@ def _column_list(table: TableDesc, names: Sequence[str]) -> tuple[int, ...]:
         if _is_system_column(table, name):
             raise sql_error(SqlState.INVALID_COLUMN_REFERENCE, f"cannot use system {subject}")
         column = column_of(table, name)
-        if column.generated is not None:
-            raise sql_error(SqlState.INVALID_COLUMN_REFERENCE, f"cannot use generated {subject}")
+        if column.is_computed_on_read:
+            raise sql_error(SqlState.INVALID_COLUMN_REFERENCE, f"cannot use virtual generated {subject}")
         if column.position in positions:
             raise sql_error(SqlState.DUPLICATE_OBJECT, f"duplicate {subject}")
         positions.add(column.position)

@@ -187,7 +187,9 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
     """Run ALTER COLUMN … TYPE. The rows are rewritten unless every value is already valid in the new type."""
     old = column_of(table, action.column)
     if action.type.name in SERIAL and len(action.type.parts) == 1:
-        raise sql_error(SqlState.UNDEFINED_OBJECT, f'type "{action.type.name}" does not exist')
+        raise sql_error(
+            SqlState.UNDEFINED_OBJECT, f'type "{action.type.name}" does not exist', position=action.type.pos
+        )
     if old.generated is not None and action.using is not None:
         raise sql_error(
             SqlState.INVALID_COLUMN_DEFINITION,
@@ -196,7 +198,7 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
         )
     check_type_change(c, table, old.position)
     using = any(col.generated and old.position in col.generated.own_columns for col in table.columns)
-    oid, typmod, _, domain_id = type_of_column(c, replace(action.type, pos=0))
+    oid, typmod, _, domain_id = type_of_column(c, action.type)
     if old.identity and old.sequence_id and not old.has_parent_identity:
         await alter_owned(c, old.sequence_id, ast.SequenceOptions(type=action.type))
     new = replace(old, type_oid=oid, typmod=typmod, domain_id=domain_id, fields=stored_fields(c.catalog, oid))

@@ -305,7 +305,7 @@ def make_column(
         if isinstance(constraint, ast.NotNull):
             if (said is not None and said is constraint.negated) or (serial and constraint.negated):
                 message = f"conflicting NULL/NOT NULL declarations for {of}"
-                raise sql_error(SqlState.SYNTAX_ERROR, message, position=0 if serial else constraint.pos)
+                raise sql_error(SqlState.SYNTAX_ERROR, message, position=constraint.pos)
             said = not constraint.negated
         elif isinstance(constraint, ast.Generated):
             if constraint.expr is not None:

@@ -113,8 +113,7 @@ def _with_attributes(constraint: ast.Constraint, attributes: list[Attribute]) ->
             message = (
                 f"{kind} constraints cannot be marked {attribute.name.replace('DEFERRED', 'DEFERRABLE')}"
             )
-            position = attribute.pos if field == "enforced" else 0
-            raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message, position=position)
+            raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message, position=attribute.pos)
     return msgspec.structs.replace(constraint, **changes) if changes else constraint
 
 
@@ -193,10 +192,10 @@ def create_materialized(
 def create_domain(
     ctx: ParseContext, pos: int, name: ast.Name, type_: ast.TypeName, items: list[Any] | None
 ) -> ast.CreateDomain:
-    if any(isinstance(one, Attribute) for one in items or ()):
-        raise sql_error(
-            SqlState.FEATURE_NOT_SUPPORTED, "specifying constraint deferrability not supported for domains"
-        )
+    for item in items or ():
+        if isinstance(item, Attribute):
+            message = "specifying constraint deferrability not supported for domains"
+            raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message, position=item.pos)
     items = _with_collation_after_default(ctx, items or [])
     constraints = tuple(one for one in items if isinstance(one, ast.Constraint))
     return ast.CreateDomain(name, type_, constraints, _collation(items), pos=pos)

@@ -90,18 +90,18 @@ _EXTRACTED: Final = _ZONE_FIELDS | {"epoch", "dow", "isodow", "doy", "isoyear", 
 def date_trunc(field: str, stamp_us: int, type_name: str = _STAMP) -> int:
     """Implement `date_trunc` for a TIMESTAMP: round it down to the start of a unit such as 'hour' or 'month'."""
     unit = _unit(field)
+    step = _FIXED_STEPS.get(unit)
+    if step is None and unit not in _TRUNCATED:
+        if unit in _ZONE_FIELDS:
+            _unsupported(field, type_name)
+        _unrecognized(field, type_name)
     if calendar.is_infinite(stamp_us):
         return stamp_us
-    step = _FIXED_STEPS.get(unit)
     if step is not None:
         return stamp_us // step * step
     if unit == "week":
         days = stamp_us // DAY_US
         return calendar.checked((days - (calendar.weekday(days) + 6) % 7) * DAY_US)
-    if unit not in _TRUNCATED:
-        if unit in _ZONE_FIELDS:
-            _unsupported(field, type_name)
-        _unrecognized(field, type_name)
     return _period_start(unit, stamp_us // DAY_US)
 
 
@@ -128,8 +128,6 @@ def date_trunc_tz(ctx: EvalContext, field: str, stamp_us: int) -> int:
 
 
 def date_trunc_in_zone(field: str, stamp_us: int, zone_name: str, *, session: Zone = UTC) -> int:
-    if calendar.is_infinite(stamp_us):
-        return stamp_us
     return _trunc_in_zone(field, stamp_us, zone_in(session, zone_name))
 
 
