@@ -1,4 +1,4 @@
-"""Random concurrent sessions get results that are also possible on PostgreSQL 15. See `concurrent/`."""
+"""Random concurrent sessions get results that are also possible on PostgreSQL 18. See `concurrent/`."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ def _options() -> argparse.Namespace:
     )
     parser.add_argument("--seeds", type=parse_seeds, required=True, help="such as 7, 1-500 or 3,20-29")
     parser.add_argument(
-        "--postgres", metavar="URL", help="a running PostgreSQL 15; by default one is started"
+        "--postgres", metavar="URL", help="a running PostgreSQL 18; by default one is started"
     )
     parser.add_argument(
         "--tries", type=int, default=TRIES_MAX, help="how many scripts to try while shrinking"

@@ -61,7 +61,7 @@ def main() -> int:
     parser.add_argument(
         "--postgres",
         metavar="URL",
-        help="a running PostgreSQL 15, or 18 for --grammar; by default one is started",
+        help="a running PostgreSQL 18; by default one is started",
     )
     parser.add_argument(
         "--tries", type=int, default=TRIES_MAX, help="how many scripts to try while shrinking"

@@ -33,10 +33,9 @@ class Feature(NamedTuple):
     condition: str = "true"
     """A condition that it can serve."""
     on_postgres: str = ""
-    """An equivalent for PostgreSQL 15, if that lacks the feature."""
+    """An equivalent for PostgreSQL, if that lacks the feature."""
 
 
-_NOTHING: Final = "ALTER TABLE {leaf} ALTER id SET NOT NULL"
 _BY_ROOM: Final = "{of_tenant} room >= {number}"
 _NO_OVERLAP: Final = "ALTER TABLE {leaf} ADD EXCLUDE USING gist ({equal_lead} room WITH =, during WITH &&)"
 FEATURES: Final = (
@@ -82,14 +81,13 @@ FEATURES: Final = (
     ),
     Feature(_NO_OVERLAP, _BY_ROOM),
     Feature(_NO_OVERLAP + " WHERE (size > 0) DEFERRABLE", _BY_ROOM + " AND size > 0"),
-    Feature("ALTER TABLE {leaf} ADD UNIQUE ({lead} room, during WITHOUT OVERLAPS)", _BY_ROOM, _NO_OVERLAP),
+    Feature("ALTER TABLE {leaf} ADD UNIQUE ({lead} room, during WITHOUT OVERLAPS)", _BY_ROOM),
     Feature("ALTER TABLE t ADD FOREIGN KEY (tenant, parent) REFERENCES parents ON DELETE CASCADE"),
     Feature("ALTER TABLE t ADD FOREIGN KEY (tenant, parent) REFERENCES parents ON UPDATE CASCADE DEFERRABLE"),
     # Each tenant's lease covers all time, so this key never refuses a row.
     Feature(
         "ALTER TABLE leases ADD UNIQUE (tenant, during WITHOUT OVERLAPS); "
         "ALTER TABLE t ADD FOREIGN KEY (tenant, PERIOD during) REFERENCES leases (tenant, PERIOD during)",
-        on_postgres=_NOTHING,
     ),
     Feature("ALTER TABLE t ADD CHECK (size < 3 OR room > 2)"),
     Feature("ALTER TABLE t ADD CONSTRAINT small CHECK (size < 3) NOT VALID"),

@@ -197,8 +197,7 @@ class Graph:
             definition = (
                 f"CONSTRAINT TRIGGER {name} AFTER {events} ON {table.name} INITIALLY DEFERRED FOR EACH ROW"
             )
-        elif kind == "STATEMENT" and (table.is_partitioned or rng.random() < 0.5):
-            # PostgreSQL 15 leaves the rows that MERGE moves between partitions out of transition tables.
+        elif kind == "STATEMENT" and rng.random() < 0.5:
             definition = f"TRIGGER {name} {rng.choice(('BEFORE', 'AFTER'))} {events} ON {table.name}"
         elif kind == "STATEMENT":
             event = rng.choice(("DELETE", "UPDATE"))

@@ -57,9 +57,6 @@ BY_POSTGRES: Final = {
     "PostgreSQL cannot alter what something else uses": r"ALTER (0A000|55006|2BP01 cannot drop index) ",
     "PostgreSQL tells a domain from its base type": r"\w+ 42(883|804|846) .*\b(positive|amount|word)\b",
     "PostgreSQL has no hash or BRIN index for the type": r'\w+ 42704 .* access method "(brin|hash)"',
-    "PostgreSQL has this only since version 18": r"ALTER 42809 cannot add NOT VALID foreign key on partitioned",
-    "PostgreSQL has this unit only since version 18": r'\w+ 0A000 unit "week" not supported for type interval',
-    "PostgreSQL casts JSON null to NULL only since version 18": r"\w+ 22023 cannot cast jsonb null ",
     "PostgreSQL has an internal error": r"\w+ (XX000|42(883|804) (?=.*anyarray).*pg_catalog)",
     "PostgreSQL takes a row constructor for a list even if it is cast": r"\w+ 42601 subquery has too few",
 }

@@ -1,4 +1,4 @@
-"""A mode of the differential tester that takes its productions from `grammar.lark`, and compares with PostgreSQL 18.
+"""A mode of the differential tester that takes its productions from `grammar.lark`.
 
 A grammar says nothing about names and types, so few of its sentences are valid. The tester therefore starts from plain
 examples, which it parses into derivations. It then changes a derivation step by step as the grammar allows, and keeps
