@@ -67,8 +67,9 @@ test-slow: $(STAMP)
 	$(PYTEST) -m '$(SLOW) and not (alone or $(LIVE))' $(PYTEST_ARGS)
 	$(MAKE) test-alone
 
+# `--aged` does not reach the nodes that run in processes of their own.
 test-aged: $(STAMP)
-	$(PYTEST) --aged tests/sql -m 'not (slow or $(LIVE))' $(PYTEST_ARGS)
+	$(PYTEST) --aged tests/sql -m 'not (slow or process or $(LIVE))' $(PYTEST_ARGS)
 
 # These tests load the machine, so no other worker runs beside them.
 test-alone: $(STAMP)

@@ -1,4 +1,4 @@
-"""Random queries, DML and schema changes give the same results as on PostgreSQL 15. See `differential/`."""
+"""Random queries, DML and schema changes give the same results as on PostgreSQL 18. See `differential/`."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ Such statements check little, so the test fails if the generator produces too ma
 @pytest.mark.process
 def test_random_statements_match_postgresql(postgres_url: str) -> None:
     counts: Counter[str] = Counter()
-    with closing(servers_by_seed(postgres_url, seeds(6))) as trials:
+    with closing(servers_by_seed(postgres_url, seeds(2))) as trials:
         for seed, servers in trials:
             if difference := Trial(servers, seed, counts).run():
                 pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)

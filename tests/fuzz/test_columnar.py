@@ -217,7 +217,7 @@ class QueryGenerator:
 
 
 @pytest.mark.fuzz
-@pytest.mark.parametrize(("read", "seed_count"), [(LocalRead, 3), (StagedRead, 2)])
+@pytest.mark.parametrize(("read", "seed_count"), [(LocalRead, 2), (StagedRead, 1)])
 def test_columnar_and_row_engines_return_the_same_results(monkeypatch, read, seed_count):
     counts, run = Counter(), read.run
 

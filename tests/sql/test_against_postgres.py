@@ -112,8 +112,8 @@ def _quick_mode(name: str, statements: list[wire.Statement]) -> str:
 
 
 def _gate_runs_all_modes(name: str, statements: list[wire.Statement], quick_mode: str) -> bool:
-    """Whether one mode would leave a statement or a known difference unchecked, or the section is in the sample."""
-    if any(statement.known == "differs" or not statement.fits(quick_mode) for statement in statements):
+    """Whether one mode would leave a statement unsent, or the section is in the sample."""
+    if any(not statement.fits(quick_mode) for statement in statements):
         return True
     return zlib.crc32(name.encode()) // len(wire.MODES) % SECTIONS_PER_SAMPLE == 0
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.breadth import only_in_gate
 from tests.support.postgres.records import Mode
 from tests.support.sql import slt
 from tests.support.sql.colocating import colocating_all_tables
@@ -19,6 +20,7 @@ SHARED = [path for path in SCRIPTS if not path.stem.startswith("txndb_")]
 """The scripts that also run on PostgreSQL, because they use no txndb-specific features."""
 NUMBERS_STORED_ROWS = "answers_definitions"
 """This script adds an identity column, which numbers the rows in the order in which they are stored."""
+GROUPED = [path for path in SCRIPTS if path.stem != NUMBERS_STORED_ROWS]
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda p: p.stem)
@@ -32,7 +34,9 @@ def test_conformance_script_passes_on_txndb(path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "path", [path for path in SCRIPTS if path.stem != NUMBERS_STORED_ROWS], ids=lambda p: p.stem
+    "path",
+    only_in_gate(GROUPED[::3], GROUPED, reason="The gate runs this script on ordinary tables."),
+    ids=lambda p: p.stem,
 )
 def test_conformance_script_passes_with_every_table_in_a_group(path: Path) -> None:
     with colocating_all_tables():
