@@ -1,10 +1,8 @@
 """Generates the reference pages of the manual from the code. `make golden` writes them."""
 
-import ast
 import copy
 import inspect
 from collections import defaultdict
-from itertools import pairwise
 from types import ModuleType
 
 import click
@@ -27,9 +25,8 @@ from txndb.sql.session.shared.abort_causes import CAUSES_BY_SQLSTATE, AbortCause
 from txndb.sql.system import catalog_functions
 from txndb.sql.system.relations import no_rows
 from txndb.sql.types.core import DEFINITIONS, format_type, type_extension
-from txndb.sql.types.postgres_versions import FLAGS, POSTGRES_15, POSTGRES_18, PostgresVersion
 
-POSTGRESQL = "https://www.postgresql.org/docs/15"
+POSTGRESQL = "https://www.postgresql.org/docs/18"
 SUBJECTS = {
     "Comparison": "comparison",
     "Mathematics": "arithmetic math random_values",
@@ -134,7 +131,7 @@ def functions():
     return page(
         "Functions and operators",
         f"""These are the built-in functions and operators. They behave as [in PostgreSQL
-        15]({POSTGRESQL}/functions.html), apart from the [listed differences](differences.md). Arguments in
+        18]({POSTGRESQL}/functions.html), apart from the [listed differences](differences.md). Arguments in
         brackets are optional. Forms with a syntax of their own, such as CASE and EXTRACT, are in [SQL
         support](sql.md). [`txndb_partitions`](statements.md#txndb_partitions) has its own section.""",
         *(builtins_section(*one) for one in core.items() if one[1]),
@@ -161,9 +158,8 @@ def types():
     ]
     return page(
         "Data types",
-        f"""These are the built-in types. They behave as [in PostgreSQL 15]({POSTGRESQL}/datatype.html), apart from the
-        [listed differences](differences.md) and those of [the mode `postgres18`](modes.md). In both modes, an interval
-        can be `infinity` or `-infinity`.
+        f"""These are the built-in types. They behave as [in PostgreSQL 18]({POSTGRESQL}/datatype.html), apart from the
+        [listed differences](differences.md).
 
         You can also create [enums, domains and composite types](sql.md). A type
         that cannot be a column still works in expressions.""",
@@ -240,7 +236,7 @@ def settings():
         "[Configuration](../guides/configuration.md) explains where each kind of setting is made.",
         f"""## Session parameters
 
-        These mean what they do [in PostgreSQL 15]({POSTGRESQL}/runtime-config.html). Some are [accepted without
+        These mean what they do [in PostgreSQL 18]({POSTGRESQL}/runtime-config.html). Some are [accepted without
         effect](without-effect.md#settings). Those that begin with txndb belong to [the planner](../guides/planner.md),
         [batching](../architecture/batching.md), [routing](../guides/scaling.md#routing) and [admission
         control](../guides/overload.md).""",
@@ -320,7 +316,7 @@ def metrics():
 def system_tables():
     virtual = LeaseWorld().node(1).sql.services.virtual
     tables = sorted(
-        [*virtual.tables(POSTGRES_15), *virtual.tables(POSTGRES_15, internal=True)],
+        [*virtual.tables(), *virtual.tables(internal=True)],
         key=lambda relation: relation.name,
     )
     own = [
@@ -345,9 +341,9 @@ def system_tables():
         parts += [f"## {schema}", f"These have rows: {filled}.", f"These are always empty: {empty}."]
     return page(
         "System tables",
-        f"""txndb has [PostgreSQL 15's catalogs and views]({POSTGRESQL}/catalogs.html), with the same columns, or those
-        of PostgreSQL 18 with `txndb.compatibility = postgres18`. They are computed when they are read, and cannot
-        be written.""",
+        f"""txndb has [PostgreSQL 18's catalogs and views]({POSTGRESQL}/catalogs.html), with the same columns. They are
+        computed when they are read, and cannot be written. The columns that PostgreSQL has dropped or renamed since
+        version 15 can still be read by name, but `*` and `pg_attribute` leave them out.""",
         f"""## {INTERNAL}
 
         These tables describe the cluster, and superusers can read them. Other roles can read their own part of
@@ -376,10 +372,9 @@ def catalog_differences():
 
     return page(
         "Differences in the system catalog",
-        """A test creates objects of every kind on txndb and on PostgreSQL, and compares their rows in `pg_catalog`
-        and `information_schema`, with oids resolved to names. It does so for PostgreSQL 15, and with
-        `txndb.compatibility = postgres18` for 18. It leaves out the views of statistics and activity, and the text of
-        `pg_node_tree` values.""",
+        """A test creates objects of every kind on txndb and on PostgreSQL 18, and compares their rows in `pg_catalog`
+        and `information_schema`, with oids resolved to names. It leaves out the views of statistics and activity,
+        and the text of `pg_node_tree` values.""",
         "## Rows and columns",
         table(("Where", "Reason"), rows("relations", "rows")),
         "## Built-in objects",
@@ -411,50 +406,7 @@ def canaries():
     )
 
 
-def modes():
-    body = ast.parse(inspect.getsource(PostgresVersion)).body[0].body
-    descriptions = {
-        field.target.id: " ".join(docstring.value.value.split())
-        for field, docstring in pairwise(body)
-        if isinstance(field, ast.AnnAssign)
-    }
-    defaults = [
-        (code(name), code(SETTINGS[name].default), code(value))
-        for name, value in POSTGRES_18.defaults.items()
-    ]
-    return page(
-        "Compatibility modes",
-        """The setting [`txndb.compatibility`](../guides/moving-from-postgresql.md#behaving-as-postgresql-18) is
-        `postgres15` or `postgres18`. The syntax and functions that PostgreSQL 16 to 18 added work in both modes.""",
-        "## Defaults",
-        table(("Setting", "`postgres15`", "`postgres18`"), defaults),
-        """## Behavior
-
-        Stored definitions and stems follow [their database](databases.md#versions-of-stored-values) instead of the
-        session. Until the cluster version is 17, functions and input follow `postgres15`.""",
-        table(
-            ("Name in the code", "With `postgres18`"), [(code(name), descriptions[name]) for name in FLAGS]
-        ),
-        """## Changes that postgres18 does not adopt
-
-        | What txndb does instead | Why |
-        | --- | --- |
-        | A bound PL/pgSQL cursor has its variable's name if that is free. | Existing programs fetch by that name. |
-        | CREATE INDEX, REFRESH and the like keep the `search_path`. | Existing functions rely on that path. |
-        | Removed names, such as `lc_collate` and the privilege RULE, still work. | Existing programs would fail. |
-        | A partitioned table may be UNLOGGED. | Existing migrations would fail. |
-        | An index with NULLS NOT DISTINCT may become a primary key. | Existing migrations would fail. |
-        | A NULL key in `json_build_object` or `json_object_agg` raises 22023, not 22004. | Programs catch it. |
-        | An `oid` with a leading zero is decimal, not octal. | Existing input would silently change its value. |
-        | Printed view definitions qualify every column. | They mean the same, and saved ones still compare equal. |
-
-        The session zone's abbreviations also have no precedence in a stored definition's AT TIME ZONE, or in the JSON
-        path operators and the `jsonb_path_` functions without `_tz`. An index may hold their results, which therefore
-        cannot depend on the session.""",
-    )
-
-
 PAGES = {
     f"reference/{generate.__name__.replace('_', '-')}": generate
-    for generate in (functions, types, settings, commands, metrics, system_tables, catalog_differences, modes)
+    for generate in (functions, types, settings, commands, metrics, system_tables, catalog_differences)
 } | {"development/canaries": canaries}

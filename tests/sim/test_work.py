@@ -73,7 +73,9 @@ def test_nodes_still_log_the_phrases_of_the_situations():
     assert [phrase for phrase in LOGGED.values() if phrase not in source] == []
 
 
-@pytest.mark.parametrize("name", ["real_periods", "long_fault", "schedules_backups", "postgres18"])
+@pytest.mark.parametrize(
+    "name", ["real_periods", "long_fault", "schedules_backups", "postgres18", "unordered_sequences"]
+)
 def test_some_seeds_draw_the_conditions_of_production(name):
     assert 0 < sum(bool(getattr(draw_options(seed, sql=True), name)) for seed in range(200)) < 100
 
@@ -87,7 +89,7 @@ def test_backup_schedule_outlives_a_fault_of_minutes():
     assert report.ok_during_faults >= 10
 
 
-def test_clients_speak_the_wire_protocol_in_the_drawn_mode(monkeypatch):
+def test_clients_speak_the_wire_protocol(monkeypatch):
     made = PgStream.connection_made
     sent = []
 
@@ -97,7 +99,7 @@ def test_clients_speak_the_wire_protocol_in_the_drawn_mode(monkeypatch):
         made(stream, transport)
 
     monkeypatch.setattr(PgStream, "connection_made", record)
-    passed(Scene("bank", seconds=0.3, postgres18=True).options(1))
+    passed(Scene("bank", seconds=0.3).options(1))
     assert b"server_version\x0018" in b"".join(sent) and b"COMMIT\x00" in b"".join(sent)
 
 

@@ -247,7 +247,7 @@ def connect(
     the next host takes over when one fails. `options` are session parameters, such as {"statement_timeout": "5s"}.
     `memory` is the memory budget of an embedded database, such as "512MB". `route` is a tablespace and a group
     key, such as ("shop", 42). The connection then goes to the node that leads this key, if that node can be reached.
-    `compatibility="postgres18"` selects the defaults, isolation levels and system catalog of PostgreSQL 18.
+    `compatibility="postgres18"` selects PostgreSQL's isolation levels, with READ COMMITTED as the default.
     `timeout` sets `lock_timeout` in seconds, as in sqlite3.
 
     `isolation_level`, `read_only`, `deferrable` and `row_factory` set the connection's attributes. `parameters` are

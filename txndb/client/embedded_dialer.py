@@ -121,8 +121,7 @@ class _SharedNode:
             _import_node()
             from txndb.server.embedded import open_embedded
 
-            mode = dict(target.settings).get("txndb.compatibility", "")
-            self.node: EmbeddedNode = open_embedded(target.path, memory=target.memory, creator_mode=mode)
+            self.node: EmbeddedNode = open_embedded(target.path, memory=target.memory)
         except TxndbError as error:
             raise from_node(error) from error
         self.path = target.path

@@ -48,7 +48,6 @@ from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows, descriptor_key
 from txndb.sql.compat import migrate_definitions
 from txndb.sql.ddl.compat import load_resolved
 from txndb.sql.ddl.index_data.garbage import RETIRED_BYTES_MIN, collect_garbage, count_garbage
-from txndb.sql.ddl.objects.database_versions import default_versions
 from txndb.sql.executor.scans import scan_spec
 from txndb.sql.executor.sequences.sweeper import SWEEP_EVERY_US, BlockSweeper
 from txndb.sql.jobs.tables import job_tables
@@ -69,7 +68,7 @@ from txndb.sql.subscriptions.status import subscription_tables
 from txndb.sql.system import system_schemas
 from txndb.sql.system.dropped import dropped_objects_table
 from txndb.sql.system.object_versions import object_versions_table
-from txndb.sql.types.postgres_versions import POSTGRES_18
+from txndb.sql.types.postgres_versions import NEWEST_VERSIONS
 from txndb.txn.api import Lock, ProgramCompiler, ReadView, Txn
 from txndb.txn.run import run
 from txndb.txn.tracing import Span
@@ -117,8 +116,6 @@ class SqlNode:
         )
         self.services.last_session = node.options.first_counters.session - 1
         self._sweep_due_us = self._removed_count = 0
-        self.creator_mode = ""
-        """The compatibility mode in which a new cluster's databases are created, if it is not the node's own."""
         search_worker = cache(lambda: node.env.open_worker("txndb-patterns"))
         self.services.search_worker = lambda call: search_worker().run(call)
         self.services.sequences.peers = self.sequence_peers = SequencePeers(node, self.services.sequences)
@@ -189,10 +186,9 @@ class SqlNode:
         async def write(txn: Txn) -> None:
             (version,) = await txn.get([VERSION_KEY], Lock.EXCLUSIVE)
             if version is None:
-                versions = default_versions(POSTGRES_18)
                 first = self._node.options.first_counters
                 for key, value in bootstrap_rows(
-                    versions, first.catalog_version, first.object_id, first.rowid
+                    NEWEST_VERSIONS, first.catalog_version, first.object_id, first.rowid
                 ):
                     txn.put(key, value)
                 await txn.commit()

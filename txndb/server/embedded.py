@@ -85,11 +85,9 @@ class Embedded:
         path: Path | None,
         event: Callable[[str], None],
         memory_bytes: int | None = None,
-        creator_mode: str = "",
     ) -> None:
         self._memory = plan_memory(memory_bytes, has_disk=path is not None)
         self._path = path
-        self._creator_mode = creator_mode
         self._event = event
         self._data: DataDir | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -196,7 +194,6 @@ class Embedded:
             node = await self._open_node(environment)
             stack.push_async_callback(self._close_connections)
             stack.push_async_callback(node.close)
-            node.sql.creator_mode = self._creator_mode
             await node.start([], "")
             from txndb.server.pg.listener import PgServer
 
@@ -253,14 +250,12 @@ def open_embedded(
     event: Callable[[str], None] = lambda _: None,
     *,
     memory: str | None = None,
-    creator_mode: str = "",
 ) -> Embedded:
     """Start a node in this process: in memory, or in the directory `path`. Its log lines go to `event`.
 
-    `memory` is a size such as "512MB", and means the same as `--memory`. `creator_mode` is the compatibility mode in
-    which the databases of a new store are created.
+    `memory` is a size such as "512MB", and means the same as `--memory`.
     """
     memory_bytes = parse_size("memory", str(memory)) if memory is not None else None
-    embedded = Embedded(Path(path) if path is not None else None, event, memory_bytes, creator_mode)
+    embedded = Embedded(Path(path) if path is not None else None, event, memory_bytes)
     embedded.start()
     return embedded

@@ -23,12 +23,15 @@ from txndb.sim.machine.loop import VirtualLoop, settle, stack_of
 from txndb.sim.machine.process import NodeCore
 from txndb.sim.messages import ExtendedSession
 from txndb.sim.wire import WireSession
+from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.session.session import Session
 from txndb.sql.session.shortcuts import pipelines
 from txndb.sql.session.shortcuts.routing import Route
 from txndb.workloads.api import ConnectionLostError as ConnectionLostError
 from txndb.workloads.api import GaveUpError as GaveUpError
 from txndb.workloads.recording import RecordingClient
+
+DEFAULT_YIELD_MS: Final = int(SETTINGS["txndb.reader_yield_after"].default)
 
 T = TypeVar("T")
 _WIRE_US: Final = 60
@@ -130,7 +133,11 @@ class SimConnection:
         self.broken = not host.ready
 
     async def open(
-        self, database: str = "defaultdb", *, reader_yield_ms: int = 0, wire: Random | None = None
+        self,
+        database: str = "defaultdb",
+        *,
+        reader_yield_ms: int = DEFAULT_YIELD_MS,
+        wire: Random | None = None,
     ) -> None:
         """Log in, with a value for `txndb.reader_yield_after`.
 
@@ -148,7 +155,7 @@ class SimConnection:
                 await session.log_in("root", database)
             else:
                 session = await core.new_session("root", database)
-            if reader_yield_ms:
+            if reader_yield_ms != DEFAULT_YIELD_MS:
                 await session.execute(f"SET txndb.reader_yield_after = {reader_yield_ms}", ())
             return session
 
@@ -304,7 +311,7 @@ class Client(RecordingClient):
         timeout_us: int,
         behavior: ClientBehavior | None = None,
         locking: bool = False,
-        reader_yield_ms: int = 0,
+        reader_yield_ms: int = DEFAULT_YIELD_MS,
         wire: Random | None = None,
     ) -> None:
         """Create a client. With `locking`, all reads take locks, so that no clock error can affect them.

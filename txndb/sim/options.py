@@ -92,7 +92,7 @@ SNAPSHOTS_SHARE: Final = 0.12
 APPLICATION: Final = "application"
 """The workload whose clients never retry (`txndb.sim.application`)."""
 APPLICATION_SHARE: Final = 0.08
-YIELD_DELAYS_MS: Final = (0, 0, 1, 1, 10, 100)
+YIELD_DELAYS_MS: Final = (0, 100, 1, 1, 10, 100)
 """The values from which a seed picks `txndb.reader_yield_after` for its clients."""
 _WORKLOAD_SHARES: Final = {
     PATHS: PATHS_SHARE,
@@ -261,6 +261,7 @@ CALM_EVENTS_PER_S: Final = 20_000
 AGED_SHARE: Final = 0.2
 WIRE_SHARE: Final = 0.85
 POSTGRES_18_SHARE: Final = 0.25
+UNORDERED_SEQUENCES_SHARE: Final = 0.3
 REAL_PERIODS_SHARE: Final = 0.04
 MANY_RANGES_SHARE: Final = 0.03
 MANY_RANGES_COUNTS: Final = (250, 300, 400)
@@ -811,7 +812,8 @@ _FEATURES: Final = (
     ),
     Feature(BOUND_RAISED, BOUND_RAISED_SHARE, _add_falling_bound, "clock", needs_real_time=True),
     Feature("options/regions", REGIONS_SHARE, _add_regions),
-    Feature("options/mode", POSTGRES_18_SHARE, with_values(postgres18=True), since=BINARY_VERSION),
+    Feature("options/isolation", POSTGRES_18_SHARE, with_values(postgres18=True), since=BINARY_VERSION),
+    Feature("options/sequences", UNORDERED_SEQUENCES_SHARE, with_values(unordered_sequences=True)),
     # A lock that one leader has taken away must not come back under a later one (rule Y2).
     Feature(REELECTIONS, REELECTIONS_SHARE, with_fault(REELECTIONS, weight=1), "net", always_for=PARENTS),
     # This row shares the stream of the one before, and its share of 1 skips the number that selected that one.

@@ -432,6 +432,9 @@ class World:
         await self._until(lambda: not self._why_not_quiet(), BOOT_US, self._why_not_quiet)
         if self.options.postgres18:
             await use_postgres18(client)
+        if self.options.unordered_sequences:
+            await client.single("ALTER ROLE CURRENT_USER SET txndb.ordered_sequences = off")
+            await client.leave()
         await self.workload.set_up(client)
         await self.operator.set_up(client)
         client.close()

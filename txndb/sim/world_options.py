@@ -15,7 +15,7 @@ from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import ClusterSettings
 from txndb.releases.versions import BINARY_VERSION
 from txndb.resources.limits import CATALOG_LEASE_US, OUTCOME_TTL_US
-from txndb.sim.clients import ClientOptions
+from txndb.sim.clients import DEFAULT_YIELD_MS, ClientOptions
 from txndb.sim.machine.clocks import ClockOptions
 from txndb.sim.machine.iosim import IoOptions
 from txndb.sim.machine.network import NetworkOptions
@@ -87,7 +87,7 @@ class WorldOptions(msgspec.Struct, frozen=True):
     """
     memory_share_bytes: int = 0
     """The memory of one statement and of one transaction, or 0 for the defaults."""
-    reader_yield_ms: int = 0
+    reader_yield_ms: int = DEFAULT_YIELD_MS
     """The clients' value of `txndb.reader_yield_after`."""
     subscribes: bool = False
     """Whether one more database subscribes to another."""
@@ -108,7 +108,9 @@ class WorldOptions(msgspec.Struct, frozen=True):
     wire_share: float = 0.0
     """The share of the workload's clients that speak the wire protocol."""
     postgres18: bool = False
-    """Whether all sessions use that compatibility mode."""
+    """Whether all sessions have that value of `txndb.compatibility`."""
+    unordered_sequences: bool = False
+    """Whether `txndb.ordered_sequences` is off for the sessions that do not ask for it."""
     real_periods: bool = False
     """Whether old versions are kept and collected as in production."""
     long_fault: str = ""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 
 from txndb.errors import TxndbError, ignoring_expected_errors, log_if_internal, sql_error
 from txndb.errors.sqlstate import SqlState
@@ -11,10 +11,7 @@ from txndb.sql.catalog.acl.lists import CONNECT
 from txndb.sql.catalog.descriptors import (
     ROOT_ROLE_ID,
     DatabaseDesc,
-    Descriptor,
-    PublicationDesc,
     RoleDesc,
-    TableDesc,
     recorded,
 )
 from txndb.sql.catalog.readset import named
@@ -30,14 +27,21 @@ from txndb.sql.jobs.records import JobOwner
 from txndb.sql.routines.runtime import Routines
 from txndb.sql.session.api import Notice
 from txndb.sql.session.blocks.block import Block, reading
-from txndb.sql.session.configuration.settings import GUARDED, ROLE, Settings, must_be_session_setting
+from txndb.sql.session.configuration.settings import (
+    COMPATIBILITY,
+    GUARDED,
+    ROLE,
+    Settings,
+    must_be_session_setting,
+)
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
 from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.session.temporary import orphaned_schemas, schemas_of_removed_nodes
 from txndb.sql.session.tenants import assign_tenant
-from txndb.sql.types.postgres_versions import COMPATIBILITY
+from txndb.sql.types.context import Semantics
+from txndb.sql.types.postgres_versions import NEWEST_VERSIONS, POSTGRES_18
 
 
 async def open_session(
@@ -77,7 +81,6 @@ async def open_session(
         except TxndbError as error:
             log_if_internal(error)
             services.swept.discard(found.id)  # the next session tries again
-    _warn_of_lossy_dump(session, catalog.tracking(None))
     _warn_of_other_stems(session, catalog.tracking(None))
     return session
 
@@ -108,56 +111,14 @@ async def _make_oids_unique(services: SqlServices, catalog: Catalog, database_id
 
 
 def _warn_of_other_stems(session: Session, catalog: Catalog) -> None:
-    """Tell pg_dump if a database that is created in its mode would not find the dumped lexemes."""
+    """Tell pg_dump if a new database would not find the dumped lexemes."""
     info = session.context.info
     versions = catalog.database_versions(info.database_id)
-    if info.application_name != "pg_dump" or versions.stemmer_version == info.postgres.major:
+    if info.application_name != "pg_dump" or versions.stemmer_version == NEWEST_VERSIONS.stemmer_version:
         return
     if any(map(has_lexemes, catalog.tables(info.database_id))):
         message = f"the dump has lexemes with the stems of PostgreSQL {versions.stemmer_version}"
         hint = f"Restore it into a database with {versions}, or compute the lexemes again."
-        session.notices.add(Notice("WARNING", SqlState.WARNING, message, hint=hint), may_refuse=False)
-
-
-def _lost_in_older_dumps(stored: Descriptor) -> Iterator[str]:
-    """Yield an object's properties that the system catalog of PostgreSQL 15 cannot show, as plural nouns."""
-    for holder in (stored, *getattr(stored, "columns", ())):
-        if (collation := getattr(holder, "collation", None)) and collation.is_unknown_to_15:
-            yield "collations with ICU rules or of PostgreSQL 16 to 18"
-    if isinstance(stored, RoleDesc) and any(
-        one.inherit is not None or not one.may_set for one in stored.memberships
-    ):
-        yield "memberships with the options INHERIT or SET"
-    if ("datlocprovider", "b") in getattr(stored, "recorded", ()):
-        yield "databases with the locale provider builtin"
-    if isinstance(stored, PublicationDesc) and stored.sends_generated:
-        yield "publications of generated columns"
-    if not isinstance(stored, TableDesc):
-        return
-    for column in stored.columns:
-        if column.is_computed_on_read:
-            yield "virtual generated columns"
-        if (not_null := column.not_null_constraint) and (not_null.no_inherit or not column.not_null):
-            yield "NOT NULL constraints with NO INHERIT or NOT VALID"
-    if any(index.temporal_key for index in stored.indexes):
-        yield "keys WITHOUT OVERLAPS"
-
-
-def _warn_of_lossy_dump(session: Session, catalog: Catalog) -> None:
-    """Tell pg_dump and pg_dumpall, which print warnings, about the properties that their catalog does not show."""
-    info = session.context.info
-    if info.postgres.has_catalog_of_18 or info.application_name not in ("pg_dump", "pg_dumpall"):
-        return
-    objects: list[Descriptor] = [*catalog.roles()]
-    if info.application_name == "pg_dump":
-        objects = [
-            one
-            for one in catalog.descriptors.values()
-            if getattr(one, "database_id", one.id) == info.database_id
-        ]
-    if lost := sorted({what for one in objects for what in _lost_in_older_dumps(one)}):
-        message = f"the dump changes or leaves out {'; '.join(lost)}"
-        hint = f"Use {info.application_name} 18 with PGOPTIONS='-c {COMPATIBILITY}=postgres18'."
         session.notices.add(Notice("WARNING", SqlState.WARNING, message, hint=hint), may_refuse=False)
 
 
@@ -245,7 +206,7 @@ def _new_session(
     context.login_version = catalog.version
     _apply_defaults(context.settings, role, database, options)
     info.has_snapshot_isolation = context.settings.adopt_isolation_preset()
-    context.adopt_semantics()
+    context.env.use_semantics(Semantics(POSTGRES_18.major))
     assign_tenant(context, context.functions.catalog)
     context.apply_settings()
     # A client that routes must know that it has reached the right cluster.

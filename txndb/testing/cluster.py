@@ -51,7 +51,8 @@ class RealCluster(Cluster):
     """A cluster of real node processes on this machine, with methods to inject faults.
 
     `seed` decides the faults of an exploration, but runs on real processes are not reproducible. `options` are flags
-    of `txndb start`, and `compatibility`, `settings` and `limits` are the nodes' mode, session defaults and limits.
+    of `txndb start`, and `compatibility`, `settings` and `limits` are the nodes' isolation preset, session defaults
+    and limits.
     """
 
     is_repeatable = False

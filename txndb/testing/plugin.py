@@ -90,7 +90,7 @@ def _asked(request: pytest.FixtureRequest) -> dict[str, Any]:
         )
         request.node.warn(pytest.PytestWarning(message))
     arguments = {name: asked.get(name, default) for name, default in _DEFAULTS.items()}
-    # A test that only changes the number of nodes must keep the mode of its module.
+    # A test that only changes the number of nodes must keep the other options of its module.
     for outer in request.node.iter_markers("txndb"):
         arguments |= {name: outer.kwargs.get(name) for name, value in arguments.items() if value is None}
     seed = seed_of(request.config.option.txndb_seed, request.node.nodeid)

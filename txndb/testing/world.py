@@ -114,7 +114,7 @@ class SimulatedCluster(Cluster):
     """An in-process cluster for tests, which runs in virtual time and has methods to inject faults.
 
     `connect` returns an ordinary driver connection. `error_bound_us` is the cluster's clock error bound.
-    `compatibility`, `settings` and `limits` are the nodes' mode, session defaults and limits.
+    `compatibility`, `settings` and `limits` are the nodes' isolation preset, session defaults and limits.
     """
 
     is_repeatable = True

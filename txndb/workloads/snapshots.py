@@ -20,7 +20,6 @@ from txndb.workloads.verdicts import findings
 
 _SETTINGS = (
     "default_transaction_isolation = serializable",
-    "txndb.reader_yield_after = 0",
     "txndb.compatibility = postgres18",
 )
 """The other clients of the run keep their defaults."""
@@ -28,7 +27,7 @@ _REBUILDS = ("ALTER TABLE {} ALTER v TYPE text USING v || ''", "REINDEX TABLE {}
 
 
 async def use_postgres18(client: SqlClient) -> None:
-    """Put all later sessions of the client's role into the mode postgres18."""
+    """Make REPEATABLE READ snapshot isolation in all later sessions of the client's role."""
     for setting in _SETTINGS:
         await client.single(f"ALTER ROLE CURRENT_USER SET {setting}")
     await client.leave()

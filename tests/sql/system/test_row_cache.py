@@ -76,7 +76,7 @@ def test_cached_rows_equal_those_built_from_scratch(seed):
             for context in contexts[: chance.choice([1, 1, 2])]:
                 role = chance.choice([context.catalog.role("root"), *context.catalog.roles()])
                 info = replace(context.info, role_id=role.id, search_path=chance.choice([path, PATHS[0]]))
-                for table in context.virtual.tables(info.postgres):
+                for table in context.virtual.tables():
                     if table.scan is not None:
                         await bridge.interruptible(partial(check_table, table, context.catalog, info, chance))
 

@@ -86,8 +86,8 @@ class _Options(msgspec.Struct, frozen=True):
 )
 @click.option(
     "--compatibility",
-    type=click.Choice(["postgres15", "postgres18"]),
-    help="Set txndb.compatibility for the target database, instead of asking.",
+    type=click.Choice(["none", "postgres18", "postgres15"]),
+    help="Set txndb.compatibility for the target database, instead of asking. postgres15 means none.",
 )
 @click.option("--abandon", is_flag=True, help="Stop replicating, and remove the publication and the slots.")
 @click.option(
@@ -167,7 +167,7 @@ def _run(source: Database, target: Database, options: _Options) -> None:
         if options.compatibility:
             check_may_set_compatibility(target)
         is_new = migration.state() is None
-        start(migration, confirm, adopts_stems=options.compatibility == "postgres18")
+        start(migration, confirm)
         if options.compatibility:
             set_compatibility(target, options.compatibility)
         elif is_new:

@@ -1,4 +1,4 @@
-"""Offers to give a target on txndb the defaults that an application from PostgreSQL expects."""
+"""Gives a target on txndb the stored values and isolation levels that the source's application expects."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ import click
 from txndb.shell.migrate.database import Database, quote_identifier
 from txndb.shell.migrate.errors import MigrationError
 
-_CURRENT: Final = "SELECT current_setting('txndb.compatibility', true)"
+_CURRENT: Final = "SELECT current_setting('txndb.compatibility')"
 _BENEFIT: Final = (
-    "With txndb.compatibility = postgres18, the target has PostgreSQL's default isolation level, "
-    "and the version and system catalog of PostgreSQL 18."
+    "With txndb.compatibility = postgres18, the target has PostgreSQL's isolation levels: READ COMMITTED by default, "
+    "and REPEATABLE READ as snapshot isolation."
 )
 _VERSIONS: Final = """SELECT current_setting('txndb.function_version', true),
     current_setting('txndb.stemmer_version', true)"""
@@ -20,7 +20,7 @@ REVISED_FUNCTIONS_SINCE: Final = 16
 REVISED_STEMS_SINCE: Final = 18
 
 
-def version_changes(source: Database, target: Database, *, adopts_stems: bool) -> list[str]:
+def version_changes(source: Database, target: Database) -> list[str]:
     """Return the statement, if one is needed, by which the target computes stored values as the source does."""
     if not target.is_txndb or None in (present := target.rows(_VERSIONS)[0]):
         return []
@@ -29,8 +29,6 @@ def version_changes(source: Database, target: Database, *, adopts_stems: bool) -
     else:
         function_version = "18" if source.major_version >= REVISED_FUNCTIONS_SINCE else "15"
         stemmer_version = "18" if source.major_version >= REVISED_STEMS_SINCE else "15"
-    if not adopts_stems:
-        stemmer_version = present[1]
     if present == (function_version, stemmer_version):
         return []
     name = quote_identifier(target.value("SELECT current_database()"))
@@ -39,8 +37,8 @@ def version_changes(source: Database, target: Database, *, adopts_stems: bool) -
 
 def check_may_set_compatibility(target: Database) -> None:
     """Raise `MigrationError` unless the target has the setting."""
-    if not target.is_txndb or target.value(_CURRENT) is None:
-        raise MigrationError("--compatibility needs a target on txndb 0.16 or later")
+    if not target.is_txndb:
+        raise MigrationError("--compatibility needs a target on txndb")
 
 
 def set_compatibility(target: Database, value: str) -> None:
@@ -51,7 +49,7 @@ def set_compatibility(target: Database, value: str) -> None:
 
 def offer_compatibility(source: Database, target: Database, *, may_ask: bool) -> None:
     """Ask whether to set postgres18 if the source is PostgreSQL. Without `may_ask`, only say how to set it."""
-    if source.is_txndb or not target.is_txndb or target.value(_CURRENT) != "postgres15":
+    if source.is_txndb or not target.is_txndb or target.value(_CURRENT) == "postgres18":
         return
     click.echo(_BENEFIT)
     if not may_ask:

@@ -14,7 +14,9 @@ from txndb.shell.migrate.display import print_list
 
 COLUMN_LISTS_SINCE: Final = 15
 GENERATED_COLUMNS_SINCE: Final = 18
-"""From this version on, REPLICA IDENTITY FULL includes the generated columns. Only stored ones can be sent."""
+"""From this version on, PostgreSQL's REPLICA IDENTITY FULL includes the generated columns, of which only stored ones
+can be sent. That of txndb leaves them out.
+"""
 _IDENTITY_INDEXES: Final = """SELECT indrelid, i.relname,
         EXISTS (SELECT FROM pg_attribute WHERE attrelid = indrelid AND attnum = ANY (indkey) AND attgenerated <> '')
     FROM pg_index JOIN pg_class c ON c.oid = indrelid JOIN pg_class i ON i.oid = indexrelid
@@ -57,7 +59,7 @@ def print_identity_changes(publisher: Database, tables: Sequence[str]) -> None:
 
 def generated_in_identity(publisher: Database, tables: Sequence[str], *, is_virtual: bool) -> dict[str, str]:
     """Return the tables whose replica identity will include a generated column, each with one such column."""
-    if publisher.major_version < GENERATED_COLUMNS_SINCE:
+    if publisher.is_txndb or publisher.major_version < GENERATED_COLUMNS_SINCE:
         return {}
     whole_rows = tables_without_identity(publisher).keys() | {
         name for name, table in publisher.tables().items() if table.replica_identity == "f"

@@ -55,11 +55,8 @@ class Report(NamedTuple):
     """The source's tables whose rows are not replicated."""
 
 
-def check(migration: Migration, *, adopts_stems: bool = False) -> Report:
-    """Print the report. Raise `MigrationError` if the migration cannot start, or would certainly fail.
-
-    The target will get the source's stems if lexemes are copied, or if `adopts_stems` is set.
-    """
+def check(migration: Migration) -> Report:
+    """Print the report. Raise `MigrationError` if the migration cannot start, or would certainly fail."""
     source = migration.source
     target = migration.target
     check_servers(source, target)
@@ -68,7 +65,7 @@ def check(migration: Migration, *, adopts_stems: bool = False) -> Report:
             f"the target is not empty: it has the table {min(existing)}", "Create a new database for it."
         )
     copied_lexemes = search_columns(source, list(source.logged_tables()))
-    new_versions = version_changes(source, target, adopts_stems=adopts_stems or bool(copied_lexemes))
+    new_versions = version_changes(source, target)
     statements = [*new_versions, *dump_schema(source)]
     with trying_schema(target, statements) as refusals:
         _check_roles(refusals)
@@ -118,9 +115,6 @@ def _warnings(
         "These triggers also fire for replicated rows, which can make the target differ:": source.column(
             _REPLICA_TRIGGERS
         ),
-        "These virtual columns will be stored on the target:": _virtual_columns(source, tables)
-        if target.is_txndb and target.major_version < 18
-        else [],
         "The cutover will find these differences, and will need --accept-difference:": [
             difference.text for difference in schema_differences(source, target)
         ],
@@ -130,13 +124,6 @@ def _warnings(
             *identity_obstacles(target, source, tables),
         ],
     }
-
-
-def _virtual_columns(source: Database, tables: Sequence[str]) -> list[str]:
-    columns = source.rows_by_table(
-        "SELECT attrelid, attname FROM pg_attribute WHERE attgenerated = 'v' AND NOT attisdropped"
-    )
-    return [f"{table}.{name}" for table in tables for (name,) in columns.get(table, ())]
 
 
 def _check_roles(refusals: Sequence[Refusal]) -> None:

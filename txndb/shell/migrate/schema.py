@@ -65,6 +65,10 @@ def dump_schema(source: Database) -> list[str]:
 
 def _find_pg_dump(source: Database) -> str:
     advice = f"Install PostgreSQL's client programs of version {source.major_version} or later on the PATH."
+    if source.is_txndb:
+        advice += (
+            f" txndb has the system catalog of PostgreSQL {source.major_version}, whatever the target runs."
+        )
     program = shutil.which("pg_dump")
     if program is None:
         raise MigrationError("pg_dump is needed to copy the schema, but was not found", advice)

@@ -18,11 +18,11 @@ Confirm = Callable[[str], None]
 """Asks the user a question, and raises `MigrationError` unless the answer is yes."""
 
 
-def start(migration: Migration, confirm: Confirm, *, adopts_stems: bool = False) -> None:
+def start(migration: Migration, confirm: Confirm) -> None:
     """Bring the migration to the point from which the two servers continue on their own."""
     match (migration.state() or State()).phase:
         case Phase.NEW:
-            _copy_schema(migration, confirm, adopts_stems=adopts_stems)
+            _copy_schema(migration, confirm)
             _publish(migration)
         case Phase.PUBLISHING:
             _publish(migration)
@@ -38,8 +38,8 @@ def start(migration: Migration, confirm: Confirm, *, adopts_stems: bool = False)
         migration.alter_subscription("REFRESH PUBLICATION")
 
 
-def _copy_schema(migration: Migration, confirm: Confirm, *, adopts_stems: bool) -> None:
-    report = check(migration, adopts_stems=adopts_stems)
+def _copy_schema(migration: Migration, confirm: Confirm) -> None:
+    report = check(migration)
     confirm("Start the migration?")
     if migration.state() is None:
         migration.create_subscription("connect = false")

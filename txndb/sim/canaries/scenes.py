@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import ClusterSettings
 from txndb.resources.limits import CATALOG_LEASE_US
-from txndb.sim.clients import ClientOptions
+from txndb.sim.clients import DEFAULT_YIELD_MS, ClientOptions
 from txndb.sim.machine.clocks import ClockOptions
 from txndb.sim.machine.iosim import IoOptions
 from txndb.sim.machine.network import NetworkOptions
@@ -81,7 +81,7 @@ class Scene:
             client_timeout_us=10_000_000,
             think_us=100_000,
             wire_share=WIRE_SHARE,
-            reader_yield_ms=-1 if CLOCK_BEYOND in self.kinds else 0,
+            reader_yield_ms=-1 if CLOCK_BEYOND in self.kinds else DEFAULT_YIELD_MS,
             fault_kinds=tuple(kind for kind in self.kinds if kind in FAULTS),
             fault_every_us=600_000,
             fault_lasts_us=600_000,

@@ -69,11 +69,7 @@ class SqlRestorer(Restorer):
             hidden = any(
                 catalog.name_taken(here, s.id, name) or catalog.type(here, name, s.id) for s in earlier
             )
-            hidden |= (
-                name in self.cte_names
-                or is_type_name(name)
-                or bool(virtual.find("pg_catalog", name, self._context.info.postgres))
-            )
+            hidden |= name in self.cte_names or is_type_name(name) or bool(virtual.find("pg_catalog", name))
         return (schema, name) if hidden else (name,)
 
     def _visible_functions(self, name: str) -> list[FunctionDesc]:
@@ -111,7 +107,10 @@ class SqlRestorer(Restorer):
             and on.kind == "using"
             and type(made.left) is type(made.right) is ast.TableRef
         ):
-            pairs = [(one.left.parts[-1], one.right.parts[-1]) for one in self._list(*on.fields)]
+            equalities = self._list(*on.fields)
+            if not all(type(one.left) is type(one.right) is ast.ColumnRef for one in equalities):
+                return made
+            pairs = [(one.left.parts[-1], one.right.parts[-1]) for one in equalities]
             if pairs and all(left == right for left, right in pairs):
                 return replace(made, on=None, using=tuple(left for left, _ in pairs))
         return made

@@ -35,7 +35,7 @@ from txndb.sql.plan.physical import OutputColumn
 from txndb.sql.plan.row_sources import RowSource
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import NAME, TYPE_EXTENSIONS, UNKNOWN, SqlType, is_type_name, yields_to_users
-from txndb.sql.types.postgres_versions import BY_MAJOR, POSTGRES_15
+from txndb.sql.types.postgres_versions import POSTGRES_18
 from txndb.txn.api import Lock
 
 
@@ -292,7 +292,7 @@ class BindContext:
     def without_session(self) -> Callable[[], BindContext]:
         """Return a function that makes contexts for definitions which need no session. A cached plan may keep it."""
         info = self.info
-        nobody = SessionInfo("", info.database, info.database_id, (), role_id=PUBLIC, postgres=info.postgres)
+        nobody = SessionInfo("", info.database, info.database_id, (), role_id=PUBLIC)
         env = EvalContext(semantics=self.context.semantics)
         return partial(BindContext, self.catalog.tracking(None), nobody, self.virtual, [], env)
 
@@ -444,8 +444,8 @@ class BindContext:
         """Find a table, view or sequence. pg_catalog is searched before the search path."""
         found = cast(Relation, self.catalog.by_id(name.oid)) if name.oid else self.search_relation(name)
         if isinstance(found, VirtualTable):
-            version = () if found.postgres in (None, POSTGRES_15) else (self.info.postgres.major,)
-            stored = node("name", list_node((found.schema, found.name)), False, *version)
+            # The version tells it from the names that `definitions.former_catalog` reads.
+            stored = node("name", list_node((found.schema, found.name)), False, POSTGRES_18.major)
         else:
             stored = node("relation", found.id, name.only)
             self.relations[found.id] = None
@@ -462,9 +462,8 @@ class BindContext:
         # The query of CREATE TABLE AS must not find the table that it is filling.
         if isinstance(filled, TableDesc) and name.parts == (filled.name,):
             path = tuple(one for one in path if one != self.catalog.descriptors[filled.schema_id].name)
-        postgres = BY_MAJOR[name.postgres_major] if name.postgres_major else self.info.postgres
         for schema in path if name.schema is not None else ("pg_catalog", *path):
-            if (virtual := self.virtual.find(schema, name.name, postgres)) is not None:
+            if (virtual := self.virtual.find(schema, name.name)) is not None:
                 return virtual
             found = self.catalog.schema(schema, self.info.database_id)
             if found and (relation := self.catalog.relation(self.info.database_id, name.name, found.id)):
@@ -476,7 +475,7 @@ class BindContext:
                         position=name.pos,
                     )
                 return relation
-        if (member := member_relation(self.naming, name.parts, postgres)) is not None:
+        if (member := member_relation(self.naming, name.parts)) is not None:
             return member
         raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{name}" does not exist', position=name.pos)
 

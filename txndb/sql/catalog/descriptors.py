@@ -1053,14 +1053,6 @@ WRITE_ALL_DATA_ID: Final = 6182
 READ_ALL_STATS_ID: Final = 3375
 SIGNAL_BACKEND_ID: Final = 4200
 MAINTAIN_ID: Final = 6337
-_NEWER_ROLES: Final = (
-    plain_role(MAINTAIN_ID, "pg_maintain"),
-    plain_role(4550, "pg_use_reserved_connections"),
-    plain_role(6304, "pg_create_subscription"),
-    plain_role(6392, "pg_signal_autovacuum_worker"),
-)
-NEWER_ROLE_IDS: Final = frozenset(role.id for role in _NEWER_ROLES)
-"""The predefined roles that PostgreSQL 16 to 18 added."""
 BUILT_IN_ROLES: Final = {
     role.id: role
     for role in (
@@ -1072,7 +1064,10 @@ BUILT_IN_ROLES: Final = {
         plain_role(READ_ALL_STATS_ID, "pg_read_all_stats"),
         plain_role(3377, "pg_stat_scan_tables"),
         plain_role(SIGNAL_BACKEND_ID, "pg_signal_backend"),
-        *_NEWER_ROLES,
+        plain_role(MAINTAIN_ID, "pg_maintain"),
+        plain_role(4550, "pg_use_reserved_connections"),
+        plain_role(6304, "pg_create_subscription"),
+        plain_role(6392, "pg_signal_autovacuum_worker"),
     )
 }
 """PostgreSQL's predefined roles by oid. They are not stored, and never change."""

@@ -24,7 +24,6 @@ from txndb.sql.types.core import (
     type_extension,
     yields_to_users,
 )
-from txndb.sql.types.postgres_versions import PostgresVersion
 from txndb.sql.types.text.strings import quote_ident
 
 _YIELDING_OIDS: Final = frozenset(
@@ -74,11 +73,9 @@ def names_member_type(context: CatalogContext, parts: Sequence[str]) -> bool:
     return len(parts) > 1 and extension is not None and parts[-2] == extension_schema(context, extension)
 
 
-def member_relation(
-    context: CatalogContext, parts: Sequence[str], postgres: PostgresVersion
-) -> VirtualTable | None:
+def member_relation(context: CatalogContext, parts: Sequence[str]) -> VirtualTable | None:
     """Return the installed extension's view that a name refers to. Call this if no user relation has the name."""
-    found = context.virtual.find_member(parts[-1], postgres)
+    found = context.virtual.find_member(parts[-1])
     schema = found and extension_schema(context, found.extension, "")
     return found if schema and (len(parts) == 1 or parts[-2] in (schema, "pg_catalog")) else None
 

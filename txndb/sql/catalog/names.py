@@ -344,7 +344,7 @@ class CatalogNames:
         given = [context.info.temporary if one == "pg_temp" else one for one in parts[:-1]]
         schemas = given or ("pg_catalog", *context.info.search_path)
         for schema in schemas:
-            virtual = context.virtual.find(schema, parts[-1], context.info.postgres)
+            virtual = context.virtual.find(schema, parts[-1])
             if virtual is not None:
                 return int(virtual.oid)
             found = context.catalog.schema(schema, context.info.database_id)
@@ -359,7 +359,7 @@ class CatalogNames:
             type_ = context.catalog.type(context.info.database_id, parts[-1], found.id)
             if type_ is not None and type_.composite:
                 return type_.id
-        if (member := member_relation(context, parts, context.info.postgres)) is not None:
+        if (member := member_relation(context, parts)) is not None:
             return member.oid
         raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{text}" does not exist')
 
@@ -407,7 +407,7 @@ class CatalogNames:
             return quote_ident(found.name)
         if (indexed := catalog.index_by_id(oid)) and indexed[0].database_id == self.context.info.database_id:
             return quote_ident(indexed[1].name)
-        for virtual in self.context.virtual.tables(self.context.info.postgres):
+        for virtual in self.context.virtual.tables():
             if virtual.oid == oid:
                 prefix = "" if virtual.schema == "pg_catalog" else f"{virtual.schema}."
                 return f"{prefix}{virtual.name}"

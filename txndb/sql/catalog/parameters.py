@@ -54,10 +54,9 @@ class Parameter(msgspec.Struct, frozen=True):
     def choices(self) -> list[str]:
         return [one for one in self.values if "=" not in one and self.type == "enum"]
 
-    def is_listed_in(self, postgres_major: int) -> bool:
-        """Whether pg_settings lists the setting in a session that behaves as this version of PostgreSQL."""
-        bounds = {word[:5]: int(word[5:]) for word in self.context if word.startswith(("since", "until"))}
-        return bounds.get("since", 0) <= postgres_major <= bounds.get("until", postgres_major)
+    @property
+    def is_listed(self) -> bool:
+        return "unlisted" not in self.context
 
     def invalid(self, text: str, hint: str = "") -> SqlError:
         return sql_error(

@@ -11,7 +11,6 @@ from typing import Final, NamedTuple
 
 from txndb.sql.catalog.descriptors import PUBLIC, ROOT_ROLE_ID, AclItem, DatabaseDesc
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.types.postgres_versions import PostgresVersion
 from txndb.txn.api import Snapshot
 
 TEMPLATE0: Final = "template0"
@@ -36,11 +35,10 @@ class TemplateSnapshot(NamedTuple):
     has_large_objects: bool
 
 
-def listed_databases(catalog: Catalog, postgres: PostgresVersion) -> list[DatabaseDesc]:
+def listed_databases(catalog: Catalog) -> list[DatabaseDesc]:
     """Return the databases that pg_database shows."""
-    templates = BUILT_IN_TEMPLATES.values() if postgres.has_built_in_templates else ()
     return [
-        *(template for template in templates if not catalog.database(template.name)),
+        *(template for template in BUILT_IN_TEMPLATES.values() if not catalog.database(template.name)),
         *catalog.databases(),
     ]
 

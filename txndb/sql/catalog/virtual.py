@@ -51,7 +51,6 @@ from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.functions.registry import overload_for, signatures_of
 from txndb.sql.parse.keywords import words
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.postgres_versions import BY_MAJOR, POSTGRES_18, PostgresVersion
 from txndb.txn.api import ReadView, Txn
 
 
@@ -272,14 +271,12 @@ class SessionInfo(msgspec.Struct):
     """The database's non-default locale settings, keyed by their pg_database columns `datcollate` and `datctype`."""
     row_security: bool = True
     """The setting `row_security`. If False, a statement that row-level security would restrict fails instead."""
-    postgres: PostgresVersion = POSTGRES_18
-    """The version that the session behaves as."""
     has_snapshot_isolation: bool = False
     """Whether REPEATABLE READ is snapshot isolation instead of serializable, as `txndb.compatibility` selects."""
     prefers_built_in_names: bool = True
     """That flag of `PostgresVersion` for the running code. In a stored definition, the database decides it."""
     privileges_key: str = ""
-    """`role_id`, `session_role_id`, `row_security` and `postgres`, encoded for plan cache keys."""
+    """`role_id`, `session_role_id`, `row_security` and the semantics, encoded for plan cache keys."""
     planner_settings: PlannerSettings = PlannerSettings()
     statistics: StatisticsSource = StatisticsSource()
     columnar: ColumnarCopies = ColumnarCopies()
@@ -353,7 +350,7 @@ class VirtualColumn(msgspec.Struct, frozen=True):
     type_oid: int
     not_null: bool = False
     hidden: bool = False
-    """A system column is hidden from `*`, and comes after the other columns."""
+    """A system column or a former one is hidden from `*`, and comes after the other columns."""
 
 
 class RowRequest(NamedTuple):
@@ -403,8 +400,6 @@ class VirtualTable(msgspec.Struct, frozen=True, eq=False):
     """The extension that must be installed for the table to exist."""
     checks_privileges: bool = False
     """Whether `rows` hides what the user may not see, so that everyone may read this txndb-specific table."""
-    postgres: PostgresVersion | None = None
-    """The version whose form of the relation this is, or None if all versions have the same."""
     scan: Scan | None = None
     """Produces the same rows as `rows`, but by key, and from a cache if they depend only on the catalog."""
     rows_per_key: Mapping[int, float] = {}
@@ -499,8 +494,8 @@ class VirtualSchemas:
         functions: Sequence[CatalogFunction] = (),
         names: NameSource | None = None,
     ) -> None:
-        self._tables: dict[tuple[str, str, int], VirtualTable] = {}
-        self._by_oid: dict[tuple[int, int], VirtualTable] = {}
+        self._tables: dict[tuple[str, str], VirtualTable] = {}
+        self._by_oid: dict[int, VirtualTable] = {}
         self._functions: dict[tuple[str, int], CatalogFunction] = {}
         self.names = names
         for table in tables:
@@ -524,35 +519,30 @@ class VirtualSchemas:
         return None
 
     def register(self, table: VirtualTable) -> None:
-        for major in BY_MAJOR if table.postgres is None else (table.postgres.major,):
-            self._tables[table.schema, table.name, major] = table
-            if table.schema != INTERNAL:
-                self._by_oid[table.oid, major] = table
+        self._tables[table.schema, table.name] = table
+        if table.schema != INTERNAL:
+            self._by_oid[table.oid] = table
 
-    def by_oid(self, oid: int, postgres: PostgresVersion) -> VirtualTable | None:
+    def by_oid(self, oid: int) -> VirtualTable | None:
         """Return the virtual table outside `txndb_internal` that has this oid, or None."""
-        return self._by_oid.get((oid, postgres.major))
+        return self._by_oid.get(oid)
 
-    def find(self, schema: str, name: str, postgres: PostgresVersion) -> VirtualTable | None:
+    def find(self, schema: str, name: str) -> VirtualTable | None:
         """Return the virtual table with this schema and name, or None. Tables of extensions are found by `find_member`
         instead.
         """
-        found = self._tables.get((schema, name, postgres.major))
+        found = self._tables.get((schema, name))
         return None if found is None or found.extension else found
 
-    def find_member(self, name: str, postgres: PostgresVersion) -> VirtualTable | None:
+    def find_member(self, name: str) -> VirtualTable | None:
         """Return the virtual table of this name that an extension provides, or None. See
         `extensions.member_relation`.
         """
-        found = self._tables.get(("pg_catalog", name, postgres.major))
+        found = self._tables.get(("pg_catalog", name))
         return found if found is not None and found.extension else None
 
-    def tables(self, postgres: PostgresVersion, *, internal: bool = False) -> list[VirtualTable]:
+    def tables(self, *, internal: bool = False) -> list[VirtualTable]:
         """Return the virtual tables outside `txndb_internal`, or with `internal` those in it, in order of
         registration.
         """
-        return [
-            table
-            for (schema, _, major), table in self._tables.items()
-            if major == postgres.major and (schema == INTERNAL) == internal
-        ]
+        return [table for (schema, _), table in self._tables.items() if (schema == INTERNAL) == internal]

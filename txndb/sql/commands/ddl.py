@@ -106,7 +106,7 @@ async def _ddl_in_block(
         assert catalog_use.base is not None and catalog_use.catalog is not None
         discarded = discarded_tables(before, outcome.catalog) if discards_rows else []
         locks = catalog_use.schema_locks()
-        locks.excludes_writers = session.context.info.postgres.migrations_exclude_writers
+        locks.excludes_writers = True
         keys = locks.missing_keys(catalog_use.base, catalog_use.catalog, [table.id for table in discarded])
         await locks.shut_out(keys, catalog_use.lock_wait_us)
         await locks.extend_precautions(catalog_use.base, catalog_use.catalog, catalog_use.lock_wait_us)
@@ -156,7 +156,7 @@ async def ddl_in(
     """Run a DDL statement in a transaction. `perform` does the work of one that `ddl.dispatch` does not know."""
     tag = "DDL" if perform else STATEMENTS[type(node)].name
     if isinstance(node, ast.CreateDatabase):  # A long copy must not depend on the session's kind of snapshot.
-        block.set_isolation("serializable", session.context.info.postgres)
+        block.set_isolation("serializable", has_snapshot_isolation=False)
     block.write_txn(tag)
     catalog_use = block.catalog_use
     await catalog_use.catch_up()

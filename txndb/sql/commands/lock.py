@@ -144,9 +144,11 @@ def _permitted_tables(
     st: BindContext, checker: AclChecker, found: TableDesc | ViewDesc, mode: str, *, only: bool = False
 ) -> Iterator[TableDesc]:
     writing = UPDATE + DELETE + TRUNCATE
-    suffices = {"ACCESS SHARE": SELECT, "ROW EXCLUSIVE": INSERT + writing}
-    if st.info.postgres.lock_privilege_covers_weaker_modes:
-        suffices |= {"ACCESS SHARE": SELECT + INSERT + writing, "ROW SHARE": INSERT + writing}
+    suffices = {
+        "ACCESS SHARE": SELECT + INSERT + writing,
+        "ROW SHARE": INSERT + writing,
+        "ROW EXCLUSIVE": INSERT + writing,
+    }
     checker.must_have(found, suffices.get(mode, writing) + MAINTAIN)
     st.catalog.note(table_lock_keys(found.id))
     if isinstance(found, TableDesc):

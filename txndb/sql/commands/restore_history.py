@@ -44,7 +44,7 @@ async def run(
     async def in_transaction(block: Block) -> None:
         # One snapshot would hide the copied rows. READ COMMITTED waits for the users of existing tables (rule Y5).
         waits = session.context.reads_snapshots and node.kind == ObjectKind.TABLE
-        block.set_isolation("read committed" if waits else "serializable", session.context.info.postgres)
+        block.set_isolation("read committed" if waits else "serializable", has_snapshot_isolation=False)
         await ddl_in(session, node, source, block, perform=restore)
 
     try:

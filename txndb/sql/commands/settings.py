@@ -37,6 +37,7 @@ from txndb.sql.session.api import Result, text_columns
 from txndb.sql.session.blocks.block import Block, reading
 from txndb.sql.session.configuration.settings import (
     AUTHORIZATION,
+    COMPATIBILITY,
     GUARDED,
     ROLE,
     display_name,
@@ -48,7 +49,6 @@ from txndb.sql.session.monitoring.audit import audit_line
 from txndb.sql.session.parameters import DATABASE_VERSION_SETTINGS, TRANSACTION_PARAMETERS, FunctionParameters
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
-from txndb.sql.types.postgres_versions import COMPATIBILITY
 from txndb.sql.types.search.configurations import built_in_oid
 
 
@@ -123,7 +123,7 @@ async def show_setting(
         rows: list[tuple[Datum, ...]] = [
             (one.name, parameters.show(key), describe_setting(one.name))
             for key, one in SETTINGS.items()
-            if one.is_listed_in(session.context.info.postgres.major)
+            if one.is_listed
         ]
         return Result("SHOW", text_columns("name", "setting", "description"), rows)
     if node.name in DATABASE_VERSION_SETTINGS:

@@ -145,9 +145,9 @@ def _targets(
         found = [(t, ()) for t in tables if not catalog.is_temporary(t) or (own and t.schema_id == own.id)]
     for target in named:
         if (table := _named_table(session, catalog, target.table, verb)) is not None:
-            recurses = not target.table.only if info.postgres.vacuum_includes_children else table.strategy
             found += [
-                (one, target.columns) for one in (hierarchy_of(catalog, table) if recurses else [table])
+                (one, target.columns)
+                for one in ([table] if target.table.only else hierarchy_of(catalog, table))
             ]
     may = info.acl_checker(catalog)
     allowed = []
@@ -164,7 +164,7 @@ def _targets(
 def _named_table(session: Session, catalog: Catalog, name: ast.Name, verb: str) -> TableDesc | None:
     """Return the named table. Another kind of relation is skipped with a warning, and a system catalog silently."""
     info = session.context.info
-    if session.services.virtual.find(name.schema or "pg_catalog", name.name, info.postgres) and (
+    if session.services.virtual.find(name.schema or "pg_catalog", name.name) and (
         name.schema or not catalog.relation(*place_of(catalog, info, name))
     ):
         return None

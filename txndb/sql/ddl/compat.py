@@ -87,7 +87,7 @@ class _TextContext(BindContext):
         return False
 
     def search_relation(self, name: ast.Name) -> Relation | VirtualTable:
-        if name.schema is None and self.virtual.find("pg_catalog", name.name, self.info.postgres) is None:
+        if name.schema is None and self.virtual.find("pg_catalog", name.name) is None:
             for schema in self.catalog.schemas_named(self.info.database_id, self.info.search_path):
                 found = self.catalog.relation(self.info.database_id, name.name, schema.id)
                 if found is not None and found.id in self.uses:

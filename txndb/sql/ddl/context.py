@@ -160,7 +160,7 @@ class DdlContext:
         return with_yield_points(self.catalog.changes_since(before), VISIT_STEPS)
 
     def refuse_system_relation(self, name: ast.Name) -> None:
-        if self.virtual.find(name.schema or "pg_catalog", name.name, self.info.postgres) is not None:
+        if self.virtual.find(name.schema or "pg_catalog", name.name) is not None:
             raise sql_error(
                 SqlState.INSUFFICIENT_PRIVILEGE, f'permission denied: "{name.name}" is a system catalog'
             )

@@ -187,11 +187,7 @@ class LargeObjectCall:
         if not (may_write or mode & INV_READ):
             message = f"invalid flags for opening a large object: {mode}"
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message)
-        if (
-            may_write
-            and self._info.postgres.lo_open_checks_read_only
-            and self._show("transaction_read_only") == "on"
-        ):
+        if may_write and self._show("transaction_read_only") == "on":
             message = "cannot execute lo_open(INV_WRITE) in a read-only transaction"
             raise sql_error(SqlState.READ_ONLY_SQL_TRANSACTION, message)
         view = self._statement_view()

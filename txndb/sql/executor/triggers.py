@@ -34,7 +34,7 @@ FOREIGN_KEY_TRIGGER_NAME: Final = "RI_ConstraintTrigger"
 
 def _fire_after(firing: TriggerEvent, x: ExecContext) -> None:
     info = session_of(x.env).info
-    if info.postgres.triggers_keep_queuing_role and firing.role_id != info.role_id:
+    if firing.role_id != info.role_id:
         with info.backend.identity.acting_as(None, firing.role_id):
             routines_of(x.env).fire(firing)
     else:

@@ -111,7 +111,7 @@ class Builtin:
     since_postgres: int = 0
     """The PostgreSQL version that introduced it, or 0 if txndb has always had it. See `added`."""
     always_yields: bool = False
-    """Whether users' functions take precedence in every mode, because each mode was released without this one."""
+    """Whether users' functions always take precedence, whatever the FUNCTION_VERSION is."""
 
     def yields_to_users(self, prefers_built_in_names: bool) -> bool:
         """Whether a user's function of the same name takes precedence.
@@ -132,7 +132,7 @@ B = TypeVar("B", bound=Builtin)
 def added(since_postgres: int, *builtins: B) -> tuple[B, ...]:
     """Mark built-ins that txndb gained late, and that PostgreSQL has had since the given version (at least 15).
 
-    Users' functions take precedence over them, and the system catalog of an earlier PostgreSQL does not list them.
+    Users' functions take precedence over them in the immutable routines of a database with FUNCTION_VERSION 15.
     """
     return tuple(replace(one, since_postgres=since_postgres) for one in builtins)
 
@@ -262,11 +262,6 @@ class CatalogFunction(Function):
     """Stable by default. A volatile function is evaluated at every call, and may wait, for example for a lock."""
     columns: tuple[tuple[SqlType, str], ...] = ()
     """The result columns of a set-returning function, which returns a list of tuples."""
-    form_in_18: CatalogFunction | None = None
-    """A set-returning function as PostgreSQL 18 has it, if its columns differ there.
-
-    Stored definitions keep the older form, so that their meaning does not depend on the session.
-    """
     with_env: bool = False
     """Whether the first argument is the whole `EvalContext` instead of a `CatalogContext`."""
     reads_catalog: bool = True

@@ -33,7 +33,6 @@ from txndb.sql.types import regexes
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, BYTEA, CITEXT, INT4, TEXT, TEXT_ARRAY
 from txndb.sql.types.lettercase import lower, upper
-from txndb.sql.types.postgres_versions import PostgresVersion
 from txndb.sql.types.text import patterns, regexfns, strings
 
 _HASHES: Final = ("md5", "sha1", "sha224", "sha256", "sha384", "sha512")
@@ -156,25 +155,19 @@ class Extension:
     """The extensions that must be installed first."""
     domains: tuple[str, ...] = ()
     """The CREATE DOMAIN statements of its domains, which are stored like those of users. `{}` stands for the schema."""
-    newer_versions: tuple[str, ...] = ()
-    """The versions that PostgreSQL 18 has in addition."""
     is_relocatable: bool = True
     """Whether it may be in another schema than pg_catalog."""
     dumped_relations: tuple[str, ...] = ()
     """The names of the stored members whose contents pg_dump includes."""
-
-    def versions_in(self, postgres: PostgresVersion) -> tuple[str, ...]:
-        return self.versions + self.newer_versions if postgres.has_catalog_of_18 else self.versions
 
 
 PLPGSQL: Final = Extension("plpgsql", 13563, ("1.0",), "PL/pgSQL procedural language", is_relocatable=False)
 STATEMENTS: Final = Extension(
     "pg_stat_statements",
     13569,
-    ("1.4", "1.5", "1.6", "1.7", "1.8", "1.9", "1.10"),
+    ("1.4", "1.5", "1.6", "1.7", "1.8", "1.9", "1.10", "1.11", "1.12"),
     "track planning and execution statistics of all SQL statements executed",
     trusted=False,
-    newer_versions=("1.11", "1.12"),
 )
 _added: Final = partial(Extension, is_always_listed=False)
 CRON: Final = _added(
@@ -191,17 +184,16 @@ _AVAILABLE: Final = (
     PLPGSQL,
     STATEMENTS,
     CRON,
-    Extension("pgcrypto", 13564, ("1.3",), "cryptographic functions", _pgcrypto, newer_versions=("1.4",)),
+    Extension("pgcrypto", 13564, ("1.3", "1.4"), "cryptographic functions", _pgcrypto),
     Extension(
         "uuid-ossp", 13565, ("1.1",), "generate universally unique identifiers (UUIDs)", uuids.ossp_members
     ),
     Extension(
         "citext",
         13566,
-        ("1.4", "1.5", "1.6"),
+        ("1.4", "1.5", "1.6", "1.7", "1.8"),
         "data type for case-insensitive character strings",
         _citext,
-        newer_versions=("1.7", "1.8"),
     ),
     Extension(
         "pg_trgm",
@@ -213,9 +205,8 @@ _AVAILABLE: Final = (
     Extension(
         "btree_gist",
         13568,
-        ("1.2", "1.3", "1.4", "1.5", "1.6", "1.7"),
+        ("1.2", "1.3", "1.4", "1.5", "1.6", "1.7", "1.8"),
         "support for indexing common datatypes in GiST",
-        newer_versions=("1.8",),
     ),
     _added("btree_gin", 13570, ("1.0", "1.1", "1.2", "1.3"), "support for indexing common datatypes in GIN"),
     _added(
@@ -228,10 +219,9 @@ _AVAILABLE: Final = (
     _added(
         "ltree",
         13574,
-        ("1.1", "1.2"),
+        ("1.1", "1.2", "1.3"),
         "data type for hierarchical tree-like structures",
         ltree.members,
-        newer_versions=("1.3",),
     ),
     _added(
         "cube",
@@ -243,22 +233,20 @@ _AVAILABLE: Final = (
     _added(
         "earthdistance",
         13577,
-        ("1.1",),
+        ("1.1", "1.2"),
         "calculate great-circle distances on the surface of the Earth",
         earthdistance.members,
         trusted=False,
         requires=("cube",),
         domains=(earthdistance.DOMAIN,),
-        newer_versions=("1.2",),
     ),
     _added(
         "amcheck",
         13578,
-        ("1.0", "1.1", "1.2", "1.3"),
+        ("1.0", "1.1", "1.2", "1.3", "1.4", "1.5"),
         "functions for verifying relation integrity",
         amcheck.members,
         trusted=False,
-        newer_versions=("1.4", "1.5"),
     ),
     _added(
         "tablefunc",

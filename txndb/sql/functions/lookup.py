@@ -208,7 +208,7 @@ def _named_after_type(cast: Function) -> Function:
     precedence = DEFINITIONS[cast.result.oid].precedence
     return replace(
         cast,
-        since_postgres=15 if precedence is Precedence.BY_MODE else cast.since_postgres,
+        since_postgres=15 if precedence is Precedence.BY_VERSION else cast.since_postgres,
         always_yields=precedence is Precedence.USERS,
     )
 

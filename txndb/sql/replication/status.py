@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from itertools import product
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -28,7 +27,6 @@ from txndb.sql.replication.positions import LSNS_PER_S, LSNS_PER_US, RESTART_MAR
 from txndb.sql.types.core import FLOAT8, INT4, NAME, TEXT
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.lsn import to_datum
-from txndb.sql.types.postgres_versions import POSTGRES_VERSIONS
 from txndb.txn.api import KV, ReadView
 
 NOTABLE_LAG_S: Final = 2.0
@@ -118,8 +116,8 @@ def slot_tables(kv: KV, virtual: VirtualSchemas) -> Iterator[VirtualTable]:
         "pg_stat_replication_slots": _slot_row,
         "pg_stat_replication": _sender_row,
     }
-    for (name, make_row), postgres in product(makers.items(), POSTGRES_VERSIONS.values()):
-        table = virtual.find("pg_catalog", name, postgres)
+    for name, make_row in makers.items():
+        table = virtual.find("pg_catalog", name)
         assert table is not None
         yield replace(table, rows=partial(_rows, kv, table.columns, make_row), may_wait=True)
 

@@ -33,7 +33,7 @@ def open_cursor(frame: Activation, step: pl.Open) -> None:
         variable = frame.variable(step.slot)
         has_default_name = variable.query is not None and name == variable.name
         is_own = step.slot in frame.open_cursor_slots
-        if is_own or not (has_default_name and call_stack.context.info.postgres.renames_taken_cursors):
+        if is_own or not has_default_name:
             raise sql_error(SqlState.DUPLICATE_CURSOR, f'cursor "{name}" already in use')
         name = None
     for slot, value in step.arguments:

@@ -40,7 +40,6 @@ from txndb.sql.session.notices import Notices
 from txndb.sql.session.notifications import Inbox
 from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.types.casts import Coercion
-from txndb.sql.types.context import Semantics
 from txndb.sql.types.core import SqlType
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.zones import session_zone
@@ -116,10 +115,6 @@ class SessionContext:
         self.settings_version = 0
         """A counter that increases whenever a setting changes."""
         self.apply_settings()
-
-    def adopt_semantics(self) -> None:
-        """Let functions follow the session's mode."""
-        self.env.use_semantics(Semantics(self.info.postgres.major))
 
     def result_account(self) -> LastingAccount:
         """Return an account for rows that a cursor, a portal or a function holds."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from itertools import product
 from typing import Final, NamedTuple
 
 from msgspec.structs import asdict, replace
@@ -18,7 +17,6 @@ from txndb.sql.subscriptions.state import JobState, Member, Progress, Report
 from txndb.sql.types.core import BOOL, FLOAT8, INT8, NAME, PG_LSN, TEXT
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.lsn import to_datum
-from txndb.sql.types.postgres_versions import POSTGRES_VERSIONS
 from txndb.txn.api import KV, ReadView
 
 NOTABLE_LAG_S: Final = 2.0
@@ -131,8 +129,8 @@ def subscription_tables(kv: KV, virtual: VirtualSchemas) -> Iterator[VirtualTabl
         "pg_stat_subscription": _statistics_rows,
         "pg_stat_subscription_stats": _statistics_rows,
     }
-    for (name, make_rows), postgres in product(makers.items(), POSTGRES_VERSIONS.values()):
-        table = virtual.find("pg_catalog", name, postgres)
+    for name, make_rows in makers.items():
+        table = virtual.find("pg_catalog", name)
         assert table is not None
         yield replace(table, rows=partial(_rows, kv, table, make_rows), may_wait=True)
 

@@ -71,7 +71,6 @@ from txndb.sql.system.row_cache import RowCache
 from txndb.sql.system.sections import whole
 from txndb.sql.system.tables import Table, cached_table, computed_table, empty_table
 from txndb.sql.system.view_functions import view_functions
-from txndb.sql.types.postgres_versions import POSTGRES_VERSIONS, PostgresVersion
 
 _MODULES: Final = (
     activity,
@@ -160,19 +159,16 @@ def _built_in() -> tuple[list[Table], list[CatalogFunction], BuiltinNames]:
         "pg_depend": dependencies.depend_sections(builtins),
         "pg_type": builtins.type_sections(),
     }
-    tables = [table for version in POSTGRES_VERSIONS.values() for table in _tables(version, makers, builtins)]
+    tables = list(_tables(makers, builtins))
     functions += function_functions(builtins)
     return tables, list(map(routines.with_user_functions, functions)), BuiltinNames(builtins)
 
 
-def _tables(postgres: PostgresVersion, makers: dict[str, Maker], builtins: Builtins) -> Iterator[Table]:
-    """Yield the system relations of one version of PostgreSQL."""
-    relations = read_relations(postgres.major)
+def _tables(makers: dict[str, Maker], builtins: Builtins) -> Iterator[Table]:
+    relations = read_relations()
     constant_rows: dict[str, Callable[[], Iterable[Row]]] = {
-        "pg_attribute": partial(
-            objects.system_attributes, [one for one in relations if not one.extension], postgres
-        ),
-        "pg_collation": partial(collations.built_in_collations, postgres),
+        "pg_attribute": partial(objects.system_attributes, [one for one in relations if not one.extension]),
+        "pg_collation": collations.built_in_collations,
         "pg_proc": builtins.pg_proc,
         "pg_type": partial(builtins.built_in_types, relations),
     }
@@ -181,13 +177,13 @@ def _tables(postgres: PostgresVersion, makers: dict[str, Maker], builtins: Built
         of_cluster = hasattr(activity, relation.name)
         may_wait = relation.name == "pg_sequences" or any(hasattr(one, relation.name) for one in _WAITING)
         if maker is None:
-            table, scan = Table(empty_table(relation, postgres))
+            table, scan = Table(empty_table(relation))
         elif of_cluster or may_wait or relation.name in _OF_SESSION:
-            table, scan = computed_table(relation, postgres, maker)
+            table, scan = computed_table(relation, maker)
             table = replace(table, of_cluster=of_cluster, may_wait=may_wait)
         else:
             sections = whole(maker)
             if relation.schema == "information_schema":
                 sections = sections.mapped(information_schema_acl.if_accessible)
-            table, scan = cached_table(relation, postgres, sections, constant_rows.get(relation.name, tuple))
+            table, scan = cached_table(relation, sections, constant_rows.get(relation.name, tuple))
         yield Table(replace(table, stored_rows=STORED_ROWS.get(relation.name)), scan)

@@ -218,12 +218,11 @@ class Function(msgspec.Struct, frozen=True):
     variadic: int = 0
     returns_set: bool = False
     extension: str = ""
-    listed_since: int = 0
-    """The first version of PostgreSQL whose catalog has the function, or 0 if every session sees it."""
+    added_in: int = 0
+    """The version of PostgreSQL after 15 that added the function, or 0. A name alone means the oldest overload."""
 
 
-def listed_since(builtin: Builtin) -> int:
-    """Return the `listed_since` of a built-in."""
+def added_in(builtin: Builtin) -> int:
     return builtin.since_postgres if 15 < builtin.since_postgres < NOT_IN_POSTGRES else 0
 
 
@@ -231,7 +230,7 @@ def described(function: CatalogFunction) -> Function:
     """Return the row of pg_proc for a function that reads the catalog. It has no oid yet."""
     variadic = function.variadic.oid if function.variadic else 0
     args = (*function.args, variadic) if variadic else function.args
-    since = listed_since(function)
+    since = added_in(function)
     volatility = function.volatility if since else "s"
     return Function(
         0,
@@ -242,7 +241,7 @@ def described(function: CatalogFunction) -> Function:
         function.strict,
         volatility,
         variadic,
-        listed_since=since,
+        added_in=since,
     )
 
 
@@ -252,11 +251,11 @@ def _registered_functions() -> Iterator[Function]:
             variadic = f.variadic.oid if f.variadic else 0
             args = (*f.args, variadic) if variadic else f.args
             facts = f.strict, f.volatility, variadic, table is SET_FUNCTIONS, f.extension
-            yield Function(0, f.name, args, f.result.oid, "f", *facts, listed_since=listed_since(f))
+            yield Function(0, f.name, args, f.result.oid, "f", *facts, added_in=added_in(f))
     for a in chain(*AGGREGATES.values(), *WINDOW_FUNCTIONS.values()):
         kind = "a" if a.name in AGGREGATES else "w"
         yield Function(
-            0, a.name, a.args, a.result.oid, kind, False, extension=a.extension, listed_since=listed_since(a)
+            0, a.name, a.args, a.result.oid, kind, False, extension=a.extension, added_in=added_in(a)
         )
 
 
@@ -317,7 +316,7 @@ def _cast_functions() -> Iterator[Function]:
                 target,
                 volatility=cast.volatility,
                 extension=_cast_extension(source, target),
-                listed_since=cast.since_postgres,
+                added_in=cast.since_postgres,
             )
 
 
@@ -368,7 +367,7 @@ class Builtins:
     @cached_property
     def by_name(self) -> dict[str, list[Function]]:
         overloads: dict[str, list[Function]] = {}
-        for function in sorted(self.functions, key=lambda one: one.listed_since):
+        for function in sorted(self.functions, key=lambda one: one.added_in):
             overloads.setdefault(function.name, []).append(function)
         return overloads
 
@@ -379,16 +378,15 @@ class Builtins:
 
     def _listed(self, view: View | None) -> Iterator[Function]:
         unlisted = view.unlisted if view else ()
-        major = view.info.postgres.major if view else 0
-        return (f for f in self.functions if f.extension not in unlisted and f.listed_since <= major)
+        return (f for f in self.functions if f.extension not in unlisted)
 
     def pg_proc(self, view: View | None = None) -> Iterator[Row]:
         """Yield the pg_proc rows of built-in functions.
 
         Without `view`, these are the functions of pg_catalog, whose rows never change. With it, they are the functions
-        that belong to extensions, whose schemas depend on the database, and those of the session's PostgreSQL version.
+        that belong to extensions, whose schemas depend on the database.
         """
-        for f in (f for f in self._listed(view) if bool(f.extension or f.listed_since) == bool(view)):
+        for f in (f for f in self._listed(view) if bool(f.extension) == bool(view)):
             yield {
                 "oid": f.oid,
                 "proname": f.name,
@@ -608,8 +606,7 @@ def numbered_casts() -> Iterator[tuple[str, Row]]:
 def pg_cast(view: View) -> Iterator[Row]:
     unlisted = view.unlisted
     for extension, row in numbered_casts():
-        is_too_new = _cast_since(row["castsource"], row["casttarget"]) > view.info.postgres.major
-        if extension not in unlisted and not is_too_new:
+        if extension not in unlisted:
             yield row
 
 

@@ -18,7 +18,6 @@ from txndb.sql.system.sections import each
 from txndb.sql.types import icu
 from txndb.sql.types.collations import DEFAULT, INDETERMINATE, Collation, built_in_by_oid
 from txndb.sql.types.core import ANY, NAME, OID, TEXT, UNKNOWN
-from txndb.sql.types.postgres_versions import PostgresVersion
 
 _BUILTIN_VERSION: Final = "1"
 """The version of every collation of the provider `builtin`."""
@@ -26,36 +25,27 @@ _BUILTIN_VERSION: Final = "1"
 
 def all_collations(view: View) -> Iterator[tuple[str, str]]:
     """Yield the schema and the name of each collation."""
-    yield from (
-        ("pg_catalog", one.name)
-        for one in built_in_by_oid().values()
-        if view.postgres.has_catalog_of_18 or not one.is_unknown_to_15
-    )
+    yield from (("pg_catalog", one.name) for one in built_in_by_oid().values())
     yield from filter(
         None, (collation_name(view.catalog, one.id) for one in view.catalog.collations(view.info.database_id))
     )
 
 
-def built_in_collations(postgres: PostgresVersion) -> Iterator[Row]:
+def built_in_collations() -> Iterator[Row]:
     for one in built_in_by_oid().values():
-        if postgres.has_catalog_of_18 or not one.is_unknown_to_15:
-            yield _row(one, postgres) | {
-                "collname": one.name,
-                "collnamespace": PG_CATALOG_OID,
-                "collowner": ROOT_ROLE_ID,
-            }
+        yield _row(one) | {"collname": one.name, "collnamespace": PG_CATALOG_OID, "collowner": ROOT_ROLE_ID}
 
 
 @each(CollationDesc)
 def pg_collation(view: View, own: CollationDesc) -> Iterator[Row]:
-    row = _row(own.collation, view.postgres)
+    row = _row(own.collation)
     if own.locale:
         row["collversion"] = icu.collator(own.locale).version
     yield row | {"collname": own.name, "collnamespace": own.schema_id, "collowner": own.owner_id}
 
 
-def _row(one: Collation, postgres: PostgresVersion) -> dict[str, object]:
-    if one.builtin_locale and postgres.has_catalog_of_18:
+def _row(one: Collation) -> dict[str, object]:
+    if one.builtin_locale:
         return {
             "oid": one.oid,
             "collprovider": "b",
@@ -76,7 +66,7 @@ def _row(one: Collation, postgres: PostgresVersion) -> dict[str, object]:
         "collencoding": -1,
         "collcollate": system_locale,
         "collctype": system_locale,
-        "colliculocale": locale or None,
+        "colllocale": locale or None,
         "collicurules": rules or None,
     }
 
@@ -97,8 +87,7 @@ def _actual_version(context: CatalogContext, oid: int) -> str | None:
         raise sql_error(SqlState.UNDEFINED_OBJECT, f"collation with OID {oid} does not exist")
     if row["collprovider"] == "b":
         return _BUILTIN_VERSION
-    locale = row.get("colliculocale") or row.get("colllocale")
-    return icu.collator(locale).version if row["collprovider"] == "i" else None
+    return icu.collator(row["colllocale"]).version if row["collprovider"] == "i" else None
 
 
 def _database_version(context: CatalogContext, oid: int) -> str | None:

@@ -160,7 +160,7 @@ def _of_object(view: View, found: SchemaObject) -> Iterator[Row]:
     own = _located(catalog, Address(found.id))
     yield _row(own, ("pg_namespace", found.schema_id, 0), "n")
     yield from _implicit_dependencies(found, own)
-    if isinstance(found, TableDesc | TypeDesc) and view.postgres.names_not_null_constraints:
+    if isinstance(found, TableDesc | TypeDesc):
         for oid, _, column in not_null_constraints(catalog, found):
             yield _row(
                 ("pg_constraint", oid, 0), (*own[:2], 0 if column is None else column.position + 1), "a"

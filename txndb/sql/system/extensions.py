@@ -60,9 +60,7 @@ def pg_init_privs(view: View) -> Iterator[Row]:
 
 def available_extensions(context: CatalogContext | View) -> list[tuple[str, str, str]]:
     """Return the rows of pg_available_extensions(): name, default version and comment."""
-    return [
-        (one.name, one.versions_in(context.info.postgres)[-1], one.comment) for one in EXTENSIONS.values()
-    ]
+    return [(one.name, one.versions[-1], one.comment) for one in EXTENSIONS.values()]
 
 
 def _installed_version(view: View, name: str) -> str | None:
@@ -78,7 +76,7 @@ def pg_available_extensions(view: View) -> Iterator[Row]:
 
 def pg_available_extension_versions(view: View) -> Iterator[Row]:
     for one in EXTENSIONS.values():
-        for version in one.versions_in(view.info.postgres):
+        for version in one.versions:
             yield {
                 "name": one.name,
                 "version": version,

@@ -11,8 +11,6 @@ from decimal import Decimal
 from functools import partial
 from typing import Final, NoReturn
 
-from msgspec.structs import replace
-
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
@@ -99,7 +97,6 @@ from txndb.sql.types.core import (
 from txndb.sql.types.encodings import ENCODINGS, character_bytes_max, find_encoding
 from txndb.sql.types.network import parse_inet
 from txndb.sql.types.numeric import decimals
-from txndb.sql.types.postgres_versions import POSTGRES_18
 from txndb.sql.types.text.strings import quote_ident
 
 _EPOCH_2000_US: Final = 946_684_800_000_000
@@ -118,7 +115,7 @@ def relation_by_oid(context: CatalogContext, oid: int) -> Relation | None:
         return catalog.descriptors[found.schema_id].name, found.name
     if (indexed := catalog.index_by_id(oid)) and indexed[0].database_id == context.info.database_id:
         return catalog.descriptors[indexed[0].schema_id].name, indexed[1].name
-    table = context.virtual.by_oid(oid, context.info.postgres)
+    table = context.virtual.by_oid(oid)
     return None if table is None else (table.schema, table.name)
 
 
@@ -141,7 +138,7 @@ def table_is_visible(context: CatalogContext, oid: int) -> bool | None:
 
 
 def _exists(context: CatalogContext, schema: str, name: str) -> bool:
-    if context.virtual.find(schema, name, context.info.postgres) is not None:
+    if context.virtual.find(schema, name) is not None:
         return True
     found = context.catalog.schema(schema, context.info.database_id)
     return found is not None and context.catalog.name_taken(context.info.database_id, found.id, name)
@@ -199,9 +196,6 @@ def _index_definition(context: CatalogContext, oid: int, column: int = 0, pretty
 
 def _constraint(context: CatalogContext, oid: int, pretty: bool = False) -> str | None:
     row = find_row(context, "pg_constraint", oid=oid)
-    if row is None and not context.info.postgres.names_not_null_constraints:
-        newer = replace(context, info=replace(context.info, postgres=POSTGRES_18))
-        row = find_row(newer, "pg_constraint", oid=oid)
     owner = row and context.catalog.by_id(row["conrelid"] or type_owner(row["contypid"]))
     if isinstance(owner, TableDesc):
         return constraint_definition(context, owner, oid, partial(relation_name, context), pretty)
@@ -301,7 +295,7 @@ _DEFAULT_PRIVILEGES: Final = {
 def _default_acl(context: CatalogContext, kind: str, owner: int) -> list[str]:
     if kind not in _DEFAULT_PRIVILEGES:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"unrecognized object type abbreviation: {kind}")
-    maintain = MAINTAIN * (kind == "r" and context.info.postgres.has_maintain_privilege)
+    maintain = MAINTAIN * (kind == "r")
     return [
         item_text(AclItem(who, owner, privileges + maintain), partial(_role_name, context))
         for who, privileges in zip((0, owner), _DEFAULT_PRIVILEGES[kind], strict=True)

@@ -14,7 +14,6 @@ from txndb.primitives.datum import Datum
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.descriptors import (
     ArgumentDesc,
-    CheckDesc,
     ColumnDesc,
     SequenceDesc,
     TableDesc,
@@ -27,7 +26,6 @@ from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.system import objects
 from txndb.sql.system.objects import (
     ACTION_NAMES,
-    check_definition,
     collation_of,
     default_text,
     has_default,
@@ -264,12 +262,7 @@ def is_nullable(view: View, column: ColumnDesc) -> str:
     """Return "NO" if the column, or the domain that is its type, is NOT NULL."""
     domain = view.catalog.by_id(column.domain_id) if column.domain_id else None
     by_domain = isinstance(domain, TypeDesc) and domain.base_oid == column.type_oid and domain.not_null
-    return yes(
-        not (
-            by_domain
-            or (column.refuses_nulls if view.postgres.names_not_null_constraints else column.not_null)
-        )
-    )
+    return yes(not (by_domain or column.refuses_nulls))
 
 
 def _default(owner: TableDesc | ViewDesc, column: ColumnDesc) -> Later | None:
@@ -330,12 +323,8 @@ def _constraints(view: View, table: TableDesc) -> Iterator[tuple[str, str, list[
 
 
 def _not_nulls(view: View, owner: TableDesc | TypeDesc) -> Iterator[tuple[str, ColumnDesc | None]]:
-    """List the name and the column of each NOT NULL constraint. Before PostgreSQL 18, the names consist of numbers."""
-    for _, constraint, column in not_null_constraints(view.catalog, owner):
-        if view.postgres.names_not_null_constraints:
-            yield constraint.name, column
-        elif column is not None and column.not_null:
-            yield f"{owner.schema_id}_{owner.id}_{column.position + 1}_not_null", column
+    """List the name and the column of each NOT NULL constraint."""
+    return ((constraint.name, column) for _, constraint, column in not_null_constraints(view.catalog, owner))
 
 
 @each(TableDesc)
@@ -386,18 +375,11 @@ def _places_in_key(view: View, table: TableDesc, name: str) -> list[int | None]:
     return []
 
 
-def _older_check_clause(context: CatalogContext, check: CheckDesc, owner: TableDesc | TypeDesc) -> str:
-    return check_definition(context, owner, check, False).removeprefix("CHECK ")
-
-
 @each(TableDesc, TypeDesc)
 def info_check_constraints(view: View, owner: TableDesc | TypeDesc) -> Iterator[Row]:
     """List the CHECK constraints of a table or a domain, and NOT NULL."""
     for check in owner.checks:
-        if view.postgres.has_catalog_of_18:
-            text = later(definition_sql, check.expression, owner)
-        else:
-            text = later(_older_check_clause, check, owner)
+        text = later(definition_sql, check.expression, owner)
         yield {**qualified_name(view, "constraint", owner, check.name), "check_clause": text}
     for name, column in _not_nulls(view, owner):
         clause = f"{'VALUE' if column is None else column.name} IS NOT NULL"
@@ -423,9 +405,7 @@ def info_key_column_usage(view: View, table: TableDesc) -> Iterator[Row]:
 def info_constraint_column_usage(view: View, table: TableDesc) -> Iterator[Row]:
     """List the columns that each key or CHECK constraint uses. For a foreign key, these are the referenced columns."""
     for name, kind, numbers in _constraints(view, table):
-        if kind == "FOREIGN KEY" or (
-            kind == "CHECK" and name.endswith("_not_null") and not view.postgres.names_not_null_constraints
-        ):
+        if kind == "FOREIGN KEY":
             continue
         for number in numbers:
             column = table.column_at(number - 1).name

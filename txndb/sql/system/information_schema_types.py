@@ -68,7 +68,7 @@ def domains(view: View, domain: TypeDesc) -> Iterator[Row]:
 
 @_each_accessible(TypeDesc)
 def domain_constraints(view: View, domain: TypeDesc) -> Iterator[Row]:
-    not_null = domain_not_null(domain) if view.postgres.names_not_null_constraints else None
+    not_null = domain_not_null(domain)
     for name in [check.name for check in domain.checks] + ([not_null.name] if not_null else []):
         names = qualified_name(view, "domain", domain) | qualified_name(view, "constraint", domain, name)
         yield names | {"is_deferrable": "NO", "initially_deferred": "NO"}

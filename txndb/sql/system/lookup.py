@@ -20,7 +20,7 @@ _SYSTEM_COLUMNS: Final = ("tableoid", "ctid", "xmin", "xmax", "cmin", "cmax")
 
 def find_rows(context: CatalogContext, relation: str, **key: Datum) -> list[Row]:
     """Return the rows of a pg_catalog relation that have these values. They may lack sizes and printed SQL."""
-    table = context.virtual.find("pg_catalog", relation, context.info.postgres)
+    table = context.virtual.find("pg_catalog", relation)
     assert table is not None
     names = [column.name for column in table.columns]
     if table.scan is None:

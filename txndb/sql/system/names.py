@@ -39,13 +39,9 @@ class BuiltinNames:
             raise sql_error(SqlState.AMBIGUOUS_FUNCTION, f'more than one function named "{name}"')
         return functions[0].oid
 
-    def _overloads(self, context: CatalogContext, name: str) -> list[Function]:
-        major = context.info.postgres.major
-        return [one for one in self._builtins.by_name.get(name, ()) if one.listed_since <= major]
-
     def _named(self, context: CatalogContext, name: str) -> list[Function]:
         parts = split_name(name)
-        found = self._overloads(context, parts[-1])
+        found = self._builtins.by_name.get(parts[-1], [])
         if len(parts) == 1 or parts[-2] == "pg_catalog":
             return found
         return [
@@ -73,7 +69,9 @@ class BuiltinNames:
         name = ".".join(map(quote_ident, (*schema, found.name)))
         if kind == "regprocedure":
             return f"{name}({type_names(found.args).replace(', ', ',')})"
-        return name if schema or len(self._overloads(context, found.name)) <= 1 else f"pg_catalog.{name}"
+        return (
+            name if schema or len(self._builtins.by_name.get(found.name, ())) <= 1 else f"pg_catalog.{name}"
+        )
 
 
 def _operator_oid(context: CatalogContext, text: str, *, typed: bool) -> int:

@@ -315,9 +315,6 @@ def _unsupported(relation: str) -> SqlError:
 
 
 def _rows(context: CatalogContext, relation: str, **key: int) -> dict[int, Row]:
-    if relation == "pg_auth_members" and not context.info.postgres.tracks_membership_grantors:
-        # Its rows have no oids.
-        raise _unsupported(relation)
     return {row["oid"]: row for row in find_rows(context, relation.replace("pg_authid", "pg_roles"), **key)}
 
 

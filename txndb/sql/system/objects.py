@@ -68,7 +68,6 @@ from txndb.sql.system.roles import acl_texts
 from txndb.sql.system.sections import each, whole
 from txndb.sql.types.core import INT4, INTERVAL, ROW_TYPES, format_type, type_by_oid
 from txndb.sql.types.operator_classes import default_class
-from txndb.sql.types.postgres_versions import PostgresVersion
 from txndb.sql.types.text.strings import quote_ident, quote_literal
 
 BOUND_OF: Final = "bound of "
@@ -89,8 +88,6 @@ ACTION_NAMES: Final = {
 }
 _DEFERRAL: Final = {"": "", "i": " DEFERRABLE", "d": " DEFERRABLE INITIALLY DEFERRED"}
 _KEY_TYPES: Final = {"PRIMARY KEY": "p", "UNIQUE": "u", "EXCLUDE": "x"}
-_AS_LIBC: Final = {"datlocprovider": "c", "daticulocale": None}
-"""How a database of the provider `builtin` looks to clients that do not know that provider."""
 
 
 def not_null_constraints(
@@ -291,18 +288,18 @@ def collation_of(catalog: Catalog, column: ColumnDesc) -> int:
     return recorded_collation(catalog, column) or type_facts(column.type_oid).collation
 
 
-def system_attributes(relations: Iterable[SystemRelation], postgres: PostgresVersion) -> Iterator[Row]:
+def system_attributes(relations: Iterable[SystemRelation]) -> Iterator[Row]:
     """List the columns of system relations."""
     for relation in relations:
         for number, found in enumerate(relation.columns, 1):
             row = _attribute(found.type_oid, relation.oid, found.name, number, found.type_oid, -1)
-            yield _with_statistics_target({**row, "attnotnull": found.not_null}, postgres)
+            yield _with_statistics_target({**row, "attnotnull": found.not_null})
 
 
-def _with_statistics_target(row: Row, postgres: PostgresVersion) -> Row:
-    """Since PostgreSQL 17, the statistics target of a column is NULL unless one is set."""
+def _with_statistics_target(row: Row) -> Row:
+    """The statistics target of a column is NULL unless one is set."""
     is_unset = row["attstattarget"] < 0 or row.get("attisdropped")
-    return {**row, "attstattarget": None} if postgres.has_catalog_of_18 and is_unset else row
+    return {**row, "attstattarget": None} if is_unset else row
 
 
 def index_attribute_names(catalog: Catalog, table: TableDesc, index: IndexDesc) -> list[str]:
@@ -335,7 +332,7 @@ _OF_QUERY: Final = {"attndims": 0}
 @whole
 def _extension_attributes(view: View) -> Iterator[Row]:
     """List the columns of extensions' views. Those of the other system relations never change."""
-    return system_attributes((one for one in view.relations if one.extension), view.postgres)
+    return system_attributes(one for one in view.relations if one.extension)
 
 
 @each(TableDesc)
@@ -343,13 +340,11 @@ def _table_attributes(view: View, table: TableDesc) -> Iterator[Row]:
     for column in visible_columns(table).values():
         yield {
             **_column(view, table.id, column),
-            "attnotnull": column.refuses_nulls
-            if view.postgres.names_not_null_constraints
-            else column.not_null,
+            "attnotnull": column.refuses_nulls,
             "attislocal": column.local,
             "attinhcount": len(parents_with_column(view.catalog, table, column.name)),
             "attidentity": column.identity,
-            "attgenerated": _generation(view, column),
+            "attgenerated": _generation(column),
             "atthasmissing": column.missing is not None,
             **(_OF_QUERY if table.query else {}),
             **recorded(column),
@@ -378,15 +373,15 @@ def _sequence_attributes(view: View, sequence: SequenceDesc) -> Iterator[Row]:
 
 pg_attribute = _extension_attributes + (
     _table_attributes + _view_attributes + _type_attributes + _sequence_attributes
-).mapped(lambda view, row: _with_statistics_target(row, view.postgres))
+).mapped(lambda view, row: _with_statistics_target(row))
 """The columns of relations, without hidden ones such as the row id."""
 
 
-def _generation(view: View, column: ColumnDesc) -> str:
-    """Return pg_attribute.attgenerated. Clients of older versions would take "v" for a column with a default."""
+def _generation(column: ColumnDesc) -> str:
+    """Return pg_attribute.attgenerated."""
     if column.generated is None:
         return ""
-    return "v" if column.is_computed_on_read and view.postgres.has_virtual_columns else "s"
+    return "v" if column.is_computed_on_read else "s"
 
 
 def has_default(column: ColumnDesc) -> bool:
@@ -606,8 +601,6 @@ def _domain_checks(view: View, domain: TypeDesc) -> Iterator[Row]:
 
 
 def _not_null_rows(view: View, owner: TableDesc | TypeDesc) -> Iterator[Row]:
-    if not view.postgres.names_not_null_constraints:
-        return
     for oid, constraint, column in not_null_constraints(view.catalog, owner):
         row: dict[str, Datum] = {
             **dict.fromkeys(("confupdtype", "confdeltype", "confmatchtype"), " "),
@@ -878,7 +871,7 @@ pg_namespace = _system_namespaces + _namespace
 
 
 def pg_database(view: View) -> Iterator[Row]:
-    for database in listed_databases(view.catalog, view.info.postgres):
+    for database in listed_databases(view.catalog):
         yield {
             "oid": database.id,
             "datname": database.name,
@@ -892,11 +885,7 @@ def pg_database(view: View) -> Iterator[Row]:
             "datcollate": "C",
             "datctype": "C",
             **recorded(database),
-            **(
-                _AS_LIBC
-                if not view.postgres.has_catalog_of_18 and ("datlocprovider", "b") in database.recorded
-                else {}
-            ),
+            "datlocale": recorded(database).get("daticulocale"),
         }
 
 

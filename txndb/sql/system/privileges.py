@@ -144,9 +144,7 @@ def _find(context: CatalogContext, kind: str, given: Datum) -> Owned | str | Non
     if names.name_of(of_names, oid) is None:
         return None
     if of_names == "regclass":
-        return SELECT * any(
-            table.oid == oid and table.is_public for table in context.virtual.tables(context.info.postgres)
-        )
+        return SELECT * any(table.oid == oid and table.is_public for table in context.virtual.tables())
     return EXECUTE if kind == "function" else USAGE
 
 

@@ -28,7 +28,7 @@ from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.lookup import find_row
 from txndb.sql.system.relations import Row, View, handle
 from txndb.sql.system.sections import each, later
-from txndb.sql.types.core import ANY, BOOL, INT2VECTOR, OID, PG_NODE_TREE, RECORD, REGCLASS, TEXT
+from txndb.sql.types.core import ANY, BOOL, INT2VECTOR, OID, PG_NODE_TREE, RECORD, REGCLASS
 
 _UNRESTRICTED: Final = PublishedTable(id=0, table_id=0)
 
@@ -67,9 +67,7 @@ def pg_publication_rel(view: View, publication: PublicationDesc) -> Iterator[Row
 @each(PublicationDesc)
 def pg_publication_tables(view: View, publication: PublicationDesc) -> Iterator[Row]:
     for table, member in _published_tables(view.catalog, publication):
-        listed = [table.column_at(position).name for position in member.columns]
-        if view.postgres.has_catalog_of_18:
-            listed = [column.name for column in published_columns(publication, table)]
+        listed = [column.name for column in published_columns(publication, table)]
         yield {
             "pubname": publication.name,
             "schemaname": view.catalog.descriptors[table.schema_id].name,
@@ -116,8 +114,8 @@ def _publication_named(context: CatalogContext, name: str) -> PublicationDesc:
     return publication
 
 
-def _tables_of_several(context: CatalogContext, names: str | list[Datum]) -> list[tuple[Datum, ...]]:
-    """Implement the newer pg_get_publication_tables, which takes a name or a VARIADIC array of names.
+def _tables_of(context: CatalogContext, names: str | list[Datum]) -> list[tuple[Datum, ...]]:
+    """Implement pg_get_publication_tables, which takes a name or a VARIADIC array of names.
 
     It leaves out the partitions whose changes another of the publications sends as those of an ancestor.
     """
@@ -143,14 +141,6 @@ def _tables_of_several(context: CatalogContext, names: str | list[Datum]) -> lis
     ]
 
 
-def _tables_of(context: CatalogContext, name: str) -> list[tuple[Datum, ...]]:
-    publication = _publication_named(context, name)
-    return [
-        (table.id, _column_numbers(member), _filter_handle(publication, member))
-        for table, member in _published_tables(context.catalog, publication)
-    ]
-
-
 def _is_publishable(context: CatalogContext, oid: int) -> bool | None:
     table = by_oid(context, oid)
     if isinstance(table, TableDesc):
@@ -165,9 +155,7 @@ def _identity_index(context: CatalogContext, oid: int) -> int | None:
 
 
 def publication_functions() -> Iterator[CatalogFunction]:
-    columns = ((OID, "relid"), (INT2VECTOR, "attrs"), (PG_NODE_TREE, "qual"))
-    name = "pg_get_publication_tables"
-    newer = CatalogFunction(name, (ANY,), RECORD, _tables_of_several, columns=((OID, "pubid"), *columns))
-    yield CatalogFunction(name, (TEXT,), RECORD, _tables_of, columns=columns, form_in_18=newer)
+    columns = ((OID, "pubid"), (OID, "relid"), (INT2VECTOR, "attrs"), (PG_NODE_TREE, "qual"))
+    yield CatalogFunction("pg_get_publication_tables", (ANY,), RECORD, _tables_of, columns=columns)
     yield CatalogFunction("pg_relation_is_publishable", (REGCLASS,), BOOL, _is_publishable)
     yield CatalogFunction("pg_get_replica_identity_index", (REGCLASS,), REGCLASS, _identity_index)

@@ -4,15 +4,15 @@
 (`maker`) yields mappings with only the meaningful columns. The others are NULL, or the type's zero value (0, false, '')
 in a NOT NULL column.
 
-Those are the relations of PostgreSQL 15. `relations18.tables` has what differs in 18. Each relation has one virtual
-table for each version. A session uses those of its own version, and a stored definition those that it was created with.
+The columns that PostgreSQL has dropped or renamed since version 15 can still be read by name, which older clients and
+stored views do. They are hidden from `*` and from pg_attribute.
 
-Invariant: a mapping names only columns that the relation has in some version, which is checked when the row is built.
+Invariant: a mapping names only columns that the relation has, which is checked when the row is built.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from decimal import Decimal
 from functools import cache, lru_cache
 from pathlib import Path
@@ -28,7 +28,6 @@ from txndb.sql.catalog.extensions import unlisted_extensions
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo, VirtualColumn
 from txndb.sql.types.core import all_types, type_by_oid
-from txndb.sql.types.postgres_versions import POSTGRES_15, POSTGRES_18, PostgresVersion
 
 D = TypeVar("D", bound=Descriptor)
 
@@ -55,22 +54,21 @@ class Relation(msgspec.Struct, frozen=True):
     oid: int
     columns: tuple[VirtualColumn, ...]
     extension: str = ""
-    other_names: tuple[tuple[str, str | None], ...] = ()
-    """The columns that only other versions have. Each comes with its name in this version, or None if it has none."""
+    former_columns: tuple[VirtualColumn, ...] = ()
+    renamed: tuple[tuple[str, str], ...] = ()
+    """The former and the present name of each renamed column."""
 
 
 class View(msgspec.Struct, frozen=True, eq=False):
     """The argument of every function that generates the rows of a system relation. It is not a SQL view.
 
     It holds the statement's catalog, the session and the definitions of all system relations. For rows that are cached,
-    the session is a stand-in that has only the database and the version.
+    the session is a stand-in that has only the database.
     """
 
     catalog: Catalog
     info: SessionInfo
     defined: tuple[Relation, ...]
-    postgres: PostgresVersion = POSTGRES_15
-    """The version whose rows are wanted. It differs from the session's inside a view that another session created."""
     candidates: list[Descriptor] | None = None
     """The only objects whose rows a scan by key needs, or None for all."""
 
@@ -100,70 +98,36 @@ Row = Mapping[str, Datum]
 Maker = Callable[[View], Iterable[Row]]
 
 
-def read_relations(major: int = POSTGRES_15.major) -> tuple[Relation, ...]:
-    """Return the definitions of the system relations of a version of PostgreSQL. Those of extensions come last."""
-    return _read_all_relations()[major]
-
-
 @cache
-def _read_all_relations() -> dict[int, tuple[Relation, ...]]:
+def read_relations() -> tuple[Relation, ...]:
+    """Return the definitions of the system relations. Those of extensions come last."""
     types = {t.name: t.oid for t in all_types()}
-    older = {head[0]: _relation(head, words, types) for head, words in _entries("relations.tables")}
-    newer = dict(older)
-    for head, words in _entries("relations18.tables"):
-        name = head[0]
-        if name in older:
-            older[name], newer[name] = _both_forms(older[name], words, types)
-        else:
-            newer[name] = _relation(head, words, types)
-    return {
-        POSTGRES_15.major: tuple(older.values()),
-        POSTGRES_18.major: tuple(sorted(newer.values(), key=lambda relation: bool(relation.extension))),
-    }
-
-
-def _entries(file_name: str) -> Iterator[tuple[list[str], list[str]]]:
-    """Yield the words of each relation's two lines in a file."""
-    lines = Path(__file__).with_name(file_name).read_text("utf-8").splitlines()
+    lines = Path(__file__).with_suffix(".tables").read_text("utf-8").splitlines()
     words = [line.split() for line in lines if not line.startswith("#")]
-    return zip(words[::2], words[1::2], strict=True)
+    return tuple(_relation(*entry, types) for entry in zip(words[::2], words[1::2], strict=True))
 
 
 def _relation(head: list[str], words: list[str], types: Mapping[str, int]) -> Relation:
     schema, name = head[0].split(".")
-    columns = tuple(_column(word, types) for word in words)
-    return Relation(schema, name, head[1], int(head[2]), columns, extension="".join(head[3:]))
-
-
-def _both_forms(older: Relation, changes: list[str], types: Mapping[str, int]) -> tuple[Relation, Relation]:
-    """Apply a line of `relations18.tables`. Return the older and the newer form, which know each other's names."""
-    columns = list(older.columns)
-    new_names: dict[str, str] = {}
-    place: int | None = None
-    for change in changes:
-        names = [column.name for column in columns]
-        if change.startswith("@"):
-            place = names.index(change[1:]) + 1 if change[1:] else 0
-        elif change.startswith("+"):
-            place = len(columns) if place is None else place
-            columns.insert(place, _column(change[1:], types))
-            place += 1
-        elif change.startswith("-"):
-            del columns[names.index(change[1:])]
-        elif ">" in change:
-            old_name, new_name = change.split(">")
-            new_names[old_name] = new_name
-            at = names.index(old_name)
-            columns[at] = replace(columns[at], name=new_name)
-        else:
-            retyped = _column(change, types)
-            columns[names.index(retyped.name)] = retyped
-    old_names = {new: old for old, new in new_names.items()}
-    before = {column.name for column in older.columns}
-    after = {column.name for column in columns}
-    added = tuple((name, old_names.get(name)) for name in sorted(after - before))
-    dropped = tuple((name, new_names.get(name)) for name in sorted(before - after))
-    return replace(older, other_names=added), replace(older, columns=tuple(columns), other_names=dropped)
+    columns = {one.name: one for one in (_column(word, types) for word in words if word[0] != "-")}
+    former_columns = []
+    renamed = []
+    for word in (word[1:] for word in words if word[0] == "-"):
+        former, _, present = word.partition("=")
+        column = replace(columns[present], name=former) if present else _column(word, types)
+        former_columns.append(replace(column, hidden=True))
+        if present:
+            renamed.append((former, present))
+    return Relation(
+        schema,
+        name,
+        head[1],
+        int(head[2]),
+        tuple(columns.values()),
+        "".join(head[3:]),
+        tuple(former_columns),
+        tuple(renamed),
+    )
 
 
 @lru_cache(maxsize=256)
@@ -183,21 +147,20 @@ def _default(column: VirtualColumn) -> Datum:
 
 def packer(relation: Relation) -> Callable[[Row], tuple[Datum, ...]]:
     """Return a function that converts a mapping to the relation's tuple."""
-    template = {column.name: _default(column) for column in relation.columns}
+    template = {column.name: _default(column) for column in (*relation.columns, *relation.former_columns)}
     if relation.kind == "r":
         template["tableoid"] = relation.oid
     width = len(template)
-    template |= dict.fromkeys((CONDITIONS, *(other for other, _ in relation.other_names)))
-    renamed = [(other, name) for other, name in relation.other_names if name]
+    template[CONDITIONS] = None
+    renamed = relation.renamed
 
     def pack(row: Row) -> tuple[Datum, ...]:
         values = {**template, **row}
         if len(values) > len(template):
             unknown = min(row.keys() - template.keys())
             raise InternalError(f"{relation.schema}.{relation.name} has no column {unknown}")
-        for other, name in renamed:
-            if other in row:
-                values[name] = row[other]
+        for former, present in renamed:
+            values[former] = values[present]
         return tuple(values.values())[:width]
 
     return pack

@@ -7,11 +7,10 @@ from functools import partial
 from typing import Final
 
 from txndb.sql.binder.printing import definition_sql
-from txndb.sql.catalog.acl.checker import role_name
+from txndb.sql.catalog.acl.checker import grantor_of, role_name
 from txndb.sql.catalog.acl.lists import LETTERS, as_shown, item_text
 from txndb.sql.catalog.descriptors import (
     BUILT_IN_ROLES,
-    NEWER_ROLE_IDS,
     PUBLIC,
     Acl,
     DatabaseDesc,
@@ -36,27 +35,16 @@ _KINDS: Final = {
 def acl_texts(view: View, acl: Acl | None, table_owner_id: int = PUBLIC) -> list[str] | None:
     if acl is None:
         return None
-    shown = as_shown(acl, view.postgres, table_owner_id)
+    shown = as_shown(acl, table_owner_id)
     return [item_text(item, partial(role_name, view.catalog)) for item in shown]
 
 
-def _predefined_roles(view: View) -> list[RoleDesc]:
-    """Return the predefined roles. One of a later version is listed only once an object mentions it."""
-    return [
-        role
-        for role in BUILT_IN_ROLES.values()
-        if view.postgres.has_catalog_of_18
-        or role.id not in NEWER_ROLE_IDS
-        or view.catalog.dependents(role.id)
-    ]
-
-
 def all_roles(view: View) -> list[RoleDesc]:
-    return [*_predefined_roles(view), *view.catalog.roles()]
+    return [*BUILT_IN_ROLES.values(), *view.catalog.roles()]
 
 
 def _of_all_roles(make: Callable[[View, RoleDesc], Iterable[Row]]) -> Sections:
-    predefined = whole(lambda view: (row for role in _predefined_roles(view) for row in make(view, role)))
+    predefined = whole(lambda view: (row for role in BUILT_IN_ROLES.values() for row in make(view, role)))
     return predefined + each(RoleDesc)(make)
 
 
@@ -107,16 +95,12 @@ pg_user = pg_shadow.mapped(lambda view, row: {**row, "passwd": _HIDDEN})
 
 
 def _memberships(view: View, role: RoleDesc) -> Iterator[Row]:
-    grants = role.memberships
-    if not view.postgres.tracks_membership_grantors:  # It has one row for all grantors.
-        strongest = {one.role_id: one for one in sorted(grants, key=lambda one: one.admin)}
-        grants = tuple(one for one in grants if strongest[one.role_id] is one)
-    for one in grants:
+    for one in role.memberships:
         yield {
             "oid": membership_part(role, one).id,
             "roleid": one.role_id,
             "member": role.id,
-            "grantor": one.grantor_id,
+            "grantor": grantor_of(view.catalog, one),
             "admin_option": one.admin,
             "inherit_option": one.is_inherited_by(role),
             "set_option": one.may_set,
@@ -138,8 +122,6 @@ def pg_group(view: View) -> Iterator[Row]:
 def pg_default_acl(view: View) -> Iterator[Row]:
     database = view.catalog.by_id(view.info.database_id)
     for one in database.default_acls if isinstance(database, DatabaseDesc) else ():
-        if one.kind == "large object" and not view.postgres.has_catalog_of_18:
-            continue  # The pg_dump of that version fails on it.
         yield {
             "oid": one.id,
             "defaclrole": one.role_id,

@@ -31,7 +31,6 @@ from txndb.sql.system.keys import Directory, Key, Search, Terms, Wanted
 from txndb.sql.system.pieces import INPUT_BYTES, Listing, Pack, PackedRow, Piece, Reader, piece_of, recording
 from txndb.sql.system.relations import Relation, View
 from txndb.sql.system.sections import Section
-from txndb.sql.types.postgres_versions import PostgresVersion
 
 SHARE_DIVISOR: Final = 3
 """The cache takes at most this part of the working memory."""
@@ -55,7 +54,6 @@ class Source(msgspec.Struct, frozen=True, eq=False):
     keys: Mapping[int, Key]
     pack: Pack
     relations: tuple[Relation, ...]
-    postgres: PostgresVersion
 
 
 class _Shelf:
@@ -225,7 +223,7 @@ class _Scan:
                     catalog.note((relations_of(info.database_id),))
                 if candidates is not None and not (objects := section.among(candidates)):
                     continue
-            shelf = self._cache.shelf((section, source, info.database_id, info.database, info.postgres.major))
+            shelf = self._cache.shelf((section, source, info.database_id, info.database))
             for piece in self._of_section(section, shelf, objects):
                 if catalog.noted is not None:
                     catalog.note(piece.inputs or ())
@@ -299,8 +297,8 @@ class _Scan:
     def _view(self, catalog: Catalog) -> View:
         """Return the argument for a section's function. Its session has only what is part of a shelf's key."""
         info = self._info
-        nobody = SessionInfo("", info.database, info.database_id, (), role_id=PUBLIC, postgres=info.postgres)
-        return View(catalog, nobody, self._source.relations, self._source.postgres)
+        nobody = SessionInfo("", info.database, info.database_id, (), role_id=PUBLIC)
+        return View(catalog, nobody, self._source.relations)
 
     def _shown(self, shelf: _Shelf | None, piece: Piece) -> Sequence[PackedRow]:
         """Return the rows of a piece that the session may see, with SQL text only if the query reads it."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import replace
 from functools import partial
 from math import sqrt
 
@@ -16,7 +15,6 @@ from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.relations import Relation, Row, View, packer, read_relations
 from txndb.sql.types.core import BOOL, INT8, OID, RECORD, VOID, type_by_oid
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
-from txndb.sql.types.postgres_versions import POSTGRES_15, POSTGRES_18, PostgresVersion
 
 
 def pg_stat_statements(view: View) -> Iterator[Row]:
@@ -57,7 +55,8 @@ def pg_stat_statements_info(view: View) -> Iterator[Row]:
 
 def _listed(relation: Relation, context: CatalogContext, with_text: bool) -> list[tuple[Datum, ...]]:
     rows = pg_stat_statements(View(context.catalog.tracking(None), context.info, ()))
-    return list(map(packer(relation), rows if with_text else ({**row, "query": None} for row in rows)))
+    packed = map(packer(relation), rows if with_text else ({**row, "query": None} for row in rows))
+    return [row[: len(relation.columns)] for row in packed]
 
 
 def _reset(context: CatalogContext, *chosen: int) -> str:
@@ -66,16 +65,12 @@ def _reset(context: CatalogContext, *chosen: int) -> str:
     return ""
 
 
-def _listing_function(postgres: PostgresVersion) -> CatalogFunction:
-    relation = next(one for one in read_relations(postgres.major) if one.name == "pg_stat_statements")
+def statement_functions() -> Iterator[CatalogFunction]:
+    relation = next(one for one in read_relations() if one.name == "pg_stat_statements")
     columns = tuple((type_by_oid(column.type_oid), column.name) for column in relation.columns)
-    return CatalogFunction(
+    yield CatalogFunction(
         relation.name, (BOOL,), RECORD, partial(_listed, relation), columns=columns, volatility="v"
     )
-
-
-def statement_functions() -> Iterator[CatalogFunction]:
-    yield replace(_listing_function(POSTGRES_15), form_in_18=_listing_function(POSTGRES_18))
     yield CatalogFunction(
         "pg_stat_statements_reset", (OID, OID, INT8), VOID, _reset, optional=3, volatility="v"
     )

@@ -37,7 +37,7 @@ def pg_statistic_ext(view: View, table: TableDesc) -> Iterator[Row]:
             "stxname": one.name,
             "stxnamespace": table.schema_id,
             "stxowner": table.owner_id,
-            "stxstattarget": None if one.target < 0 and view.postgres.has_catalog_of_18 else one.target,
+            "stxstattarget": None if one.target < 0 else one.target,
             "stxkeys": keys,
             "stxkind": kinds + ["e"] * (len(keys) < len(exprs)),
         }

@@ -18,7 +18,7 @@ def pg_subscription(view: View) -> Iterator[Row]:
             "subname": subscription.name,
             "subowner": subscription.owner_id,
             "subenabled": subscription.is_enabled,
-            "substream": "f" if view.postgres.has_catalog_of_18 else False,
+            "substream": "f",
             "subpasswordrequired": True,
             "subrunasowner": True,
             "suborigin": "any",

@@ -81,7 +81,7 @@ def _attributes(view: View) -> Iterator[_Attribute]:
 
 def _attribute_name(view: View, one: _Attribute) -> str:
     """Return pg_stats.attname. pg_dump 18 looks up that of an index expression in pg_attribute."""
-    if isinstance(one.relation, IndexDesc) and view.postgres.has_catalog_of_18:
+    if isinstance(one.relation, IndexDesc):
         return index_attribute_names(view.catalog, one.table, one.relation)[one.number - 1]
     return one.column.name
 

@@ -25,7 +25,6 @@ from txndb.sql.system.relations import CONDITIONS, Maker, Relation, Row, View, n
 from txndb.sql.system.row_cache import BATCH_ROWS, RowCache, Source, matching, scan_cached
 from txndb.sql.system.sections import Later, Sections
 from txndb.sql.types.core import OID
-from txndb.sql.types.postgres_versions import PostgresVersion
 
 _TABLEOID: Final = VirtualColumn("tableoid", OID.oid, True, True)
 
@@ -40,14 +39,14 @@ class Table(NamedTuple):
         return self.table if self.scan is None else replace(self.table, scan=partial(self.scan, row_cache))
 
 
-def empty_table(relation: Relation, postgres: PostgresVersion) -> VirtualTable:
-    columns = (*relation.columns, _TABLEOID) if relation.kind == "r" else relation.columns
-    return VirtualTable(relation.name, relation.schema, columns, no_rows, relation.oid, postgres=postgres)
+def empty_table(relation: Relation) -> VirtualTable:
+    columns = (*relation.columns, *relation.former_columns, *[_TABLEOID] * (relation.kind == "r"))
+    return VirtualTable(relation.name, relation.schema, columns, no_rows, relation.oid)
 
 
-def computed_table(relation: Relation, postgres: PostgresVersion, make: Maker) -> Table:
+def computed_table(relation: Relation, make: Maker) -> Table:
     """Return a table whose rows `make` generates anew for each scan. If it has keys, `make` must use `View.wanted`."""
-    rows = partial(_from_scratch, make, packer(relation), postgres)
+    rows = partial(_from_scratch, make, packer(relation))
     keys = keys_of(relation)
 
     def scan(
@@ -57,12 +56,10 @@ def computed_table(relation: Relation, postgres: PostgresVersion, make: Maker) -
         for first in range(0, len(found), BATCH_ROWS):
             yield matching(found[first : first + BATCH_ROWS], request.keys)
 
-    return Table(_with_rows(relation, postgres, rows), scan if keys else None)
+    return Table(_with_rows(relation, rows), scan if keys else None)
 
 
-def cached_table(
-    relation: Relation, postgres: PostgresVersion, sections: Sections, built_in: Callable[[], Iterable[Row]]
-) -> Table:
+def cached_table(relation: Relation, sections: Sections, built_in: Callable[[], Iterable[Row]]) -> Table:
     """Return a table whose rows depend only on the catalog, so that a node can cache them.
 
     The rows of `built_in` come first. They are the same in every catalog, and are generated only once.
@@ -72,17 +69,15 @@ def cached_table(
 
     def rows(catalog: Catalog, info: SessionInfo) -> Iterator[PackedRow]:
         yield from (piece.rows[0] for piece in listing().pieces)
-        yield from _from_scratch(sections, pack, postgres, catalog, info)
+        yield from _from_scratch(sections, pack, catalog, info)
 
-    source = Source(
-        listing, sections.parts, keys_of(relation), pack, read_relations(postgres.major), postgres
-    )
-    return Table(_with_rows(relation, postgres, rows), partial(scan_cached, source))
+    source = Source(listing, sections.parts, keys_of(relation), pack, read_relations())
+    return Table(_with_rows(relation, rows), partial(scan_cached, source))
 
 
-def _with_rows(relation: Relation, postgres: PostgresVersion, rows: Rows) -> VirtualTable:
+def _with_rows(relation: Relation, rows: Rows) -> VirtualTable:
     rows_per_key = {column: key.rows for column, key in keys_of(relation).items()}
-    table = empty_table(relation, postgres)
+    table = empty_table(relation)
     return replace(table, rows=rows, extension=relation.extension, rows_per_key=rows_per_key)
 
 
@@ -93,7 +88,6 @@ def _listing_of(make: Callable[[], Iterable[Row]], pack: Pack) -> Listing:
 def _from_scratch(
     make: Maker,
     pack: Pack,
-    postgres: PostgresVersion,
     catalog: Catalog,
     info: SessionInfo,
     candidates: list[Descriptor] | None = None,
@@ -102,7 +96,7 @@ def _from_scratch(
     context = CatalogContext(catalog, info)
     may = info.acl_checker(catalog)
     rows = []
-    for row in map(dict, make(View(catalog, info, read_relations(postgres.major), postgres, candidates))):
+    for row in map(dict, make(View(catalog, info, read_relations(), candidates))):
         conditions = row.pop(CONDITIONS, ())
         if may.superuser or all(condition(may) for condition in conditions):
             rows.append(

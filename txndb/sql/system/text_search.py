@@ -15,7 +15,6 @@ from txndb.sql.system.extensions import member_namespace
 from txndb.sql.system.relations import Row, View
 from txndb.sql.types.search.configurations import (
     DEFAULT_PARSER,
-    ESTONIAN_OIDS,
     NAMES,
     TOKEN_NUMBERS,
     built_in_mappings,
@@ -28,15 +27,8 @@ def _configurations(view: View) -> list[SearchConfigurationDesc]:
     return [one for one in stored if isinstance(one, SearchConfigurationDesc)]
 
 
-def _built_in_names(view: View, kind: str) -> dict[int, str]:
-    unlisted = () if view.postgres.has_catalog_of_18 else ESTONIAN_OIDS
-    return {oid: name for oid, name in NAMES[kind].items() if oid not in unlisted}
-
-
 def pg_ts_config(view: View) -> Iterator[Row]:
-    rows = [
-        (oid, name, PG_CATALOG_OID, ROOT_ROLE_ID) for oid, name in _built_in_names(view, "regconfig").items()
-    ]
+    rows = [(oid, name, PG_CATALOG_OID, ROOT_ROLE_ID) for oid, name in NAMES["regconfig"].items()]
     rows += [(one.id, one.name, one.schema_id, one.owner_id) for one in _configurations(view)]
     for oid, name, schema_id, owner_id in rows:
         yield {
@@ -49,7 +41,7 @@ def pg_ts_config(view: View) -> Iterator[Row]:
 
 
 def pg_ts_config_map(view: View) -> Iterator[Row]:
-    mappings = {oid: built_in_mappings(oid) for oid in _built_in_names(view, "regconfig")}
+    mappings = {oid: built_in_mappings(oid) for oid in NAMES["regconfig"]}
     mappings |= {one.id: one.by_token_type for one in _configurations(view)}
     for oid, by_token_type in mappings.items():
         for name, dictionary_oids in by_token_type.items():
@@ -70,7 +62,7 @@ def _options_text(options: Iterable[tuple[str, str]]) -> str | None:
 def _dictionaries(view: View) -> Iterator[SearchDictionaryDesc]:
     """Yield the users' dictionaries, and the built-in ones in the same form."""
     here = view.info.database_id
-    for oid, name in _built_in_names(view, "regdictionary").items():
+    for oid, name in NAMES["regdictionary"].items():
         built_in = DICTIONARIES[oid]
         options = (("language", built_in.language), ("stopwords", built_in.stop_words))
         given = tuple(option for option in options if option[1])

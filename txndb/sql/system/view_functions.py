@@ -15,7 +15,6 @@ from txndb.sql.system.information_schema import size_columns
 from txndb.sql.system.lookup import find_row
 from txndb.sql.system.relations import Relation, Row, read_relations
 from txndb.sql.types.core import ANY, INT2, INT4, NAME, OID, RECORD, TEXT, type_by_oid
-from txndb.sql.types.postgres_versions import BY_MAJOR, POSTGRES_15
 
 _NAME_BYTES_MAX: Final = 63
 _VIEWS: Final = {
@@ -36,12 +35,12 @@ _SIZES: Final = {
 }
 
 
-def _relation(name: str, major: int = POSTGRES_15.major) -> Relation:
-    return next(relation for relation in read_relations(major) if relation.name == name)
+def _relation(name: str) -> Relation:
+    return next(relation for relation in read_relations() if relation.name == name)
 
 
 def _rows(view: str, context: CatalogContext) -> list[tuple[Datum, ...]]:
-    table = context.virtual.find("pg_catalog", view, POSTGRES_15)
+    table = context.virtual.find("pg_catalog", view)
     assert table is not None
     return list(table.rows(context.catalog, context.info))
 
@@ -51,10 +50,9 @@ def _size(column: str, context: CatalogContext, type_oid: int, typmod: int) -> D
 
 
 def _fields(relation: str, row: Sequence[Datum]) -> Row:
-    for major in BY_MAJOR:
-        columns = _relation(relation, major).columns
-        if [type_.oid for type_ in getattr(row, "types", ())] == [column.type_oid for column in columns]:
-            return {column.name: value for column, value in zip(columns, row, strict=True)}
+    columns = _relation(relation).columns
+    if [type_.oid for type_ in getattr(row, "types", ())] == [column.type_oid for column in columns]:
+        return {column.name: value for column, value in zip(columns, row, strict=True)}
     raise sql_error(SqlState.DATATYPE_MISMATCH, f"the argument must be a row of {relation}")
 
 

@@ -139,7 +139,7 @@ def pg_settings(view: View) -> Iterator[Row]:
     if parameters is None:
         return
     for key, one in SETTINGS.items():
-        if not one.is_listed_in(view.info.postgres.major):
+        if not one.is_listed:
             continue
         value, default = parameters.described(key)
         low, high = one.values if one.type in ("integer", "real") else (None, None)

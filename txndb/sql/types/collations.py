@@ -50,11 +50,6 @@ class Collation(msgspec.Struct, frozen=True, omit_defaults=True):
     """The locale, if the provider is `builtin`."""
 
     @property
-    def is_unknown_to_15(self) -> bool:
-        """Whether the collation needs something that came with PostgreSQL 16 to 18."""
-        return bool(self.builtin_locale) or self.name in NEWER_COLLATIONS or icu.RULES_MARK in self.locale
-
-    @property
     def oid(self) -> int:
         fixed = CODE_POINT_COLLATIONS.get(self.name) or NEWER_COLLATIONS.get(self.name)
         return self.id or fixed or _ICU_OIDS + crc32(self.name.encode()) // 2

@@ -81,6 +81,7 @@ class Semantics(NamedTuple):
     """The rules for the functions and conversions that differ between versions of PostgreSQL."""
 
     major: int = POSTGRES_15.major
+    """A session has 18. The default serves code without a session, which must accept all input that was ever stored."""
     is_stored: bool = False
     """Whether the running code counts as a stored definition. `major` is then the database's, not the session's."""
 

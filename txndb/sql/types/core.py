@@ -143,10 +143,10 @@ class Precedence(Enum):
 
     BUILT_IN = auto()
     """The search path decides, as in PostgreSQL."""
-    BY_MODE = auto()
-    """The user's object takes precedence, unless the session's mode has `PostgresVersion.prefers_built_in_names`."""
+    BY_VERSION = auto()
+    """The search path decides, except in a stored definition without `PostgresVersion.prefers_built_in_names`."""
     USERS = auto()
-    """The user's object takes precedence in every mode, because each mode was released without the type."""
+    """The user's object always takes precedence."""
 
 
 class TypeDefinition(msgspec.Struct, frozen=True):
@@ -219,7 +219,9 @@ _ranked: Final = partial(_older, extremes=True)
 _internal: Final = partial(_older, comparisons=False, storable=False)
 _of_extension: Final = partial(_older, exempt_from=~Safeguard.NO_AMBIGUITY)
 _spatial: Final = partial(
-    _define, exempt_from=Safeguard.ORDERED_ARRAY_KEYS | Safeguard.NO_COMPARISON, precedence=Precedence.BY_MODE
+    _define,
+    exempt_from=Safeguard.ORDERED_ARRAY_KEYS | Safeguard.NO_COMPARISON,
+    precedence=Precedence.BY_VERSION,
 )
 
 

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from txndb.errors import InternalError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.definitions.constants import loaded_value
+from txndb.sql.binder.definitions.former_catalog import former_order, former_source, with_former_type
 from txndb.sql.binder.definitions.tree_format import SYNTAX_OF
 from txndb.sql.catalog.definitions import Definition, Node, Value, nodes_of
 from txndb.sql.catalog.descriptors import ColumnDesc, Descriptor, FunctionDesc, TableDesc, TypeDesc, ViewDesc
@@ -29,7 +30,6 @@ from txndb.sql.large_values import paced
 from txndb.sql.parse import ast
 from txndb.sql.types import EvalContext, format_text
 from txndb.sql.types.core import USER_TYPES, format_type, type_by_oid, type_owner
-from txndb.sql.types.postgres_versions import POSTGRES_15
 
 _SCOPES = ("query", "select", "insert", "update", "delete", "merge")
 
@@ -51,10 +51,10 @@ def _unique(wanted: str, taken: Iterable[str]) -> str:
     return next(name for n in count() if (name := f"{wanted[:56]}_{n}" if n else wanted) not in known)
 
 
-def _ranges(tree: Value) -> Iterator[tuple[Node, Node]]:
+def _ranges(tree: Value) -> Iterator[tuple[Node, Node, Node]]:
     """Yield the FROM items and DML target of one stored query, without those of its subqueries.
 
-    Each is a pair of its "range" node, which has its number and alias, and the node of its table, subquery or function.
+    Each comes with its "range" node, which has its number and alias, and the node of its table, subquery or function.
     """
     if isinstance(tree, Node):
         match tree.kind, tree.fields:
@@ -64,7 +64,7 @@ def _ranges(tree: Value) -> Iterator[tuple[Node, Node]]:
                 for field in fields if tree.kind == "list" else fields[1:3]:
                     yield from _ranges(field)
             case _, (Node() as source, Node(kind="range") as range_, *more):
-                yield range_, source
+                yield tree, range_, source
                 if tree.kind in ("update", "delete", "merge"):
                     yield from _ranges(more[tree.kind == "update"])
 
@@ -79,6 +79,7 @@ class Restorer:
         self._taken: list[str] = []
         """The aliases of the enclosing query levels."""
         self._attributes: dict[tuple[Value, ...], tuple[str, int]] = {}
+        self._former_sources: dict[Value, str] = {}
         self.cte_names: set[Value] = set()
         self.in_query = False
         self._env: EvalContext | None = None
@@ -117,7 +118,7 @@ class Restorer:
             self._taken += dict.fromkeys(
                 name for name in references if isinstance(name, str)
             )  # such as "old"
-        for range_, source in _ranges(tree):
+        for item, range_, source in _ranges(tree):
             self.in_query = True
             number, alias, columns = range_.fields
             if number not in self._aliases:
@@ -126,14 +127,20 @@ class Restorer:
                 )
                 self._aliases[number] = _unique(str(wanted), self._taken)
             self._taken.append(self._aliases[number])
+            if former := former_source(item):
+                self._former_sources[number] = former
             self._column_names(number, columns)
 
     def _mirrored(self, tree: Node) -> Any:
+        match tree.kind, tree.fields:
+            case "record field", (Node(kind="row", fields=(range_,)), str(name)):
+                if former_order(
+                    self._former_sources.get(range_, "")
+                ):  # The whole row lacks the former columns.
+                    return self._output(range_, name, 0)
         syntax, names = SYNTAX_OF[tree.kind]
         fields = dict(zip(names, map(self._load, tree.fields), strict=False))
         match tree.kind:
-            case "name":
-                fields["postgres_major"] = tree.fields[2] if tree.fields[2:] else POSTGRES_15.major
             case "call":
                 fields["name"], fields["oid"] = self.function_name(fields["name"])
             case "cast" if isinstance(arg := fields["arg"], ast.Cast) and self._is_modified(tree):
@@ -273,9 +280,10 @@ class Restorer:
             return str(self.owner.name) if self.in_query else ""
         return self._aliases.get(range_, str(range_))
 
-    def _output(self, range_: Value, name: str, nth: int) -> ast.ColumnRef:
+    def _output(self, range_: Value, name: str, nth: int) -> ast.Expr:
         name, nth = self._attributes.get((range_, name, nth), (name, 0))
-        return ast.ColumnRef((table, name) if (table := self._qualifier(range_)) else (name,), nth)
+        column = ast.ColumnRef((table, name) if (table := self._qualifier(range_)) else (name,), nth)
+        return with_former_type(self._former_sources.get(range_, ""), column)
 
     def _column(self, range_: Value, owner_id: int, position: int, slot: int) -> ast.ColumnRef:
         if range_ == "" and owner_id:  # the conflict target of INSERT
@@ -309,6 +317,9 @@ class Restorer:
             else:
                 keyed.append(((number, item, seen[item]), item))
                 seen[item] += 1
+        if order := former_order(self._former_sources.get(number, "")):
+            self._attributes |= {key: (name, 0) for (key, _), name in zip(keyed, order, strict=False)}
+            return ()
         names = self.column_aliases([name for _, name in keyed])
         seen.clear()
         for (key, _), name in zip(keyed, names, strict=True):

@@ -192,11 +192,12 @@ def _all_rows(binder: BindsQueries, item: ast.TableRef, scope: Scope) -> Logical
         st.reads_catalog = True
         if relation.name.startswith("pg_largeobject"):
             st.catalog.by_id(st.info.database_id)  # It says where the objects are stored (rule D9).
-        _note_origins(st, relation.oid, [col for col in cols if col.name != TABLEOID])
-        before = len(scope.columns)
-        _name_columns(scope, alias, [c.name for c in relation.columns], cols, item.alias)
-        for named, column in zip(scope.columns[before:], relation.columns, strict=True):
-            named.starred = named.listed = not column.hidden
+        names = [column.name for column in relation.columns if not column.hidden]
+        _note_origins(st, relation.oid, cols[: len(names)])
+        _name_columns(scope, alias, names, cols[: len(names)], item.alias)
+        scope.columns += (
+            ScopeColumn(col.name, alias, col, starred=False, listed=False) for col in cols[len(names) :]
+        )
         scope.marks.update((alias, col) for col in cols if not col.nullable)
         # This relation is a table in PostgreSQL, so it has `xmin`.
         if relation.columns and relation.columns[-1].name == TABLEOID:

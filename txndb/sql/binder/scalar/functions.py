@@ -437,8 +437,8 @@ _IDENTITY = CatalogFunction(
 def value_function(st: BindContext, node: ast.SqlValueFunction) -> Expr:
     """Bind a function that is written without parentheses, such as `current_timestamp`."""
     name = node.name
-    if name == "system_user" and node.pos and st.info.postgres.has_system_user:
-        if resolver := st.resolving(node):  # It must keep this meaning in sessions of every version.
+    if name == "system_user" and node.pos:  # As a stored key word, it is the session user.
+        if resolver := st.resolving(node):
             resolver.values[node.pos] = Node("call", (name, Node("list")))
         return make_function(st, name, [], ())
     if name in ("current_user", "user", "session_user", "current_role", "system_user"):
@@ -647,8 +647,6 @@ def bind_set(
     name = call.name[-1]
     found = st.virtual.find_function(name, len(given))
     if found is not None and found.columns:
-        if found.form_in_18 and st.info.postgres.has_catalog_of_18 and call.pos and st.resolver is None:
-            found = found.form_in_18
         return CATALOG_ROWS, (_catalog_call(st, name, given, found),), _catalog_columns(found, given)
     st.used_extension = ""
     args, columns = set_returning(st, name, given, position)

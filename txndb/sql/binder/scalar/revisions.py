@@ -1,7 +1,7 @@
 """Chooses between the results of PostgreSQL 15 and 18, for the built-ins whose results differ (`Revision`).
 
 Invariants:
-1. A statement follows its session's mode. A stored definition follows the option FUNCTION_VERSION of its database, and
+1. A statement has the results of 18. A stored definition follows the option FUNCTION_VERSION of its database, and
    so computes the same value in every session.
 2. The body of an immutable routine, or of one that a stored definition calls, counts as a stored definition.
 3. A call whose value may differ from that of the same call in a stored definition has `Call.is_unlike_stored`. It then
@@ -69,7 +69,7 @@ def revised(st: BindContext, function: Function, args: Sequence[Expr]) -> tuple[
 
 
 def with_bound_semantics(st: BindContext, fn: Implementation) -> Implementation:
-    """Adapt a function that reads `EvalContext.semantics`, so that a stored definition ignores the session's mode."""
+    """Adapt a function that reads `EvalContext.semantics`, so that a stored definition follows its database."""
     return partial(call_as_stored, stored_version(st).major, fn) if st.binds_definition else fn
 
 

@@ -128,15 +128,6 @@ class AclChecker:
             for one in role.memberships
         )
 
-    def may_use_admin(self, role_id: int) -> bool:
-        """Whether this role, or one to which it may SET ROLE, holds or inherits the option ADMIN on a role."""
-        return self.superuser or any(
-            one.admin and one.role_id == role_id
-            for settable_id in self._reached(lambda membership, member: membership.may_set)
-            for holder in self.of(settable_id)._reached(Membership.is_inherited_by).values()
-            for one in holder.memberships
-        )
-
     def has_attribute(self, name: str) -> bool:
         """Return whether the role is a superuser or has the attribute `name`, such as "createdb". Attributes are not
         inherited.
@@ -219,3 +210,15 @@ class AclChecker:
             return False
         bypasses = getattr(self.catalog.role_or_database(self.role_id), "bypassrls", False)
         return not bypasses and (table.forces_row_security or not self.owns(table))
+
+
+def holds_admin(catalog: Catalog, holder_id: int, role_id: int) -> bool:
+    holder = catalog.role_or_database(holder_id)
+    return isinstance(holder, RoleDesc) and any(
+        one.admin and one.role_id == role_id for one in holder.memberships
+    )
+
+
+def grantor_of(catalog: Catalog, grant: Membership) -> int:
+    """Return who counts as a membership's grantor. Release 0.22 let roles without ADMIN grant. Root stands for them."""
+    return grant.grantor_id if holds_admin(catalog, grant.grantor_id, grant.role_id) else ROOT_ROLE_ID

@@ -33,7 +33,6 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 from txndb.sql.catalog.large_objects import LargeObject
-from txndb.sql.types.postgres_versions import PostgresVersion
 
 Owned = SchemaObject | SchemaDesc | DatabaseDesc | TablespaceDesc
 Securable = Owned | LargeObject
@@ -68,13 +67,8 @@ def with_maintain(kind: str) -> str:
     return ALL[kind] + MAINTAIN * (kind == "table")
 
 
-def as_shown(acl: Acl, postgres: PostgresVersion, table_owner_id: int = PUBLIC) -> Acl:
-    """Return an ACL as a version of PostgreSQL shows it. `table_owner_id` is given if it is the ACL of a table."""
-    if not postgres.has_maintain_privilege:
-        return merged(
-            AclItem(i.grantee_id, i.grantor_id, ordered(i.privileges, MAINTAIN), ordered(i.options, MAINTAIN))
-            for i in acl
-        )
+def as_shown(acl: Acl, table_owner_id: int = PUBLIC) -> Acl:
+    """Return an ACL as the catalog shows it. `table_owner_id` is given if it is the ACL of a table."""
     own = (table_owner_id, table_owner_id)
     return merged(
         replace(i, privileges=i.privileges + MAINTAIN) if (i.grantee_id, i.grantor_id) == own else i

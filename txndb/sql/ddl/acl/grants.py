@@ -60,9 +60,9 @@ def _kind(node: Grant) -> str:
     )
 
 
-def _letters(c: DdlContext, node: Grant, privilege: Privilege, kind: str, also: str = "") -> str:
+def _letters(privilege: Privilege, kind: str, also: str = "") -> str:
     if privilege.word == "all":
-        return ALL[kind] if node.gives and not c.info.postgres.has_maintain_privilege else with_maintain(kind)
+        return with_maintain(kind)
     letter = LETTERS.get(privilege.word.upper())
     if letter is None:
         raise sql_error(SqlState.SYNTAX_ERROR, f'unrecognized privilege type "{privilege.word}"')
@@ -94,8 +94,7 @@ def _is_of_system(c: DdlContext, node: Grant, name: ast.Name) -> bool:
     if node.in_schemas or node.kind == ObjectKind.SCHEMA:
         return name.name in ("pg_catalog", "information_schema")
     return (
-        node.kind == ObjectKind.TABLE
-        and c.virtual.find(name.schema or "pg_catalog", name.name, c.info.postgres) is not None
+        node.kind == ObjectKind.TABLE and c.virtual.find(name.schema or "pg_catalog", name.name) is not None
     )
 
 
@@ -190,9 +189,7 @@ class _AclChange:
         privileges = self._node.privileges
         asked = ordered(
             "".join(
-                _letters(self._c, self._node, one, kind, with_maintain(_kind(self._node)))
-                for one in privileges
-                if not one.columns
+                _letters(one, kind, with_maintain(_kind(self._node))) for one in privileges if not one.columns
             )
         )
         whole = ordered(set(asked) & set(with_maintain(kind)))
@@ -218,7 +215,7 @@ class _AclChange:
             for name in privilege.columns:
                 if name not in asked:
                     raise undefined_column(found.name, name)
-                asked[name] = ordered(asked[name] + _letters(self._c, self._node, privilege, "column"))
+                asked[name] = ordered(asked[name] + _letters(privilege, "column"))
         columns = tuple(
             replace(one, acl=self._limit_to_grantable(found, one.acl, asked[one.name], above))
             if asked.get(one.name)
@@ -265,7 +262,7 @@ async def default_privileges(c: DdlContext, node: DefaultPrivileges) -> str:
         raise sql_error(
             SqlState.INVALID_GRANT_OPERATION, f"default privileges on {kind}s cannot be set IN SCHEMA"
         )
-    letters = "".join(_letters(c, node.change, one, kind) for one in node.change.privileges)
+    letters = "".join(_letters(one, kind) for one in node.change.privileges)
     for role in [find_role(c, name) for name in node.roles]:
         if not c.acl_checker.acts_for(role.id):
             c.acl_checker.must_be_member(role)

@@ -1,8 +1,6 @@
 """GRANT and REVOKE of role membership.
 
-In a session that behaves as PostgreSQL 15, a role with CREATEROLE may grant any role, and GRANT and REVOKE ignore who
-has granted a membership. Since PostgreSQL 16, each grantor makes a grant of its own, and must keep the option ADMIN for
-as long as that grant exists.
+Each grantor makes a grant of its own, and must keep the option ADMIN for as long as that grant exists.
 """
 
 from __future__ import annotations
@@ -11,10 +9,11 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.sql.catalog.acl.checker import grantor_of, holds_admin
 from txndb.sql.catalog.descriptors import DATABASE_OWNER_ID, ROOT_ROLE_ID, Membership, RoleDesc
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.role_names import find_role, must_not_be_reserved
-from txndb.sql.parse.ast.acl import CURRENT_USER, GrantRole
+from txndb.sql.parse.ast.acl import GrantRole
 
 
 async def grant_role(c: DdlContext, node: GrantRole) -> str:
@@ -31,13 +30,6 @@ async def grant_role(c: DdlContext, node: GrantRole) -> str:
     return node.tag or ("GRANT ROLE" if node.gives else "REVOKE ROLE")
 
 
-def _holds_admin(c: DdlContext, holder_id: int, role_id: int) -> bool:
-    holder = c.catalog.role_or_database(holder_id)
-    return isinstance(holder, RoleDesc) and any(
-        one.admin and one.role_id == role_id for one in holder.memberships
-    )
-
-
 def _needs_admin(role: RoleDesc) -> SqlError:
     return sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f'must have admin option on role "{role.name}"')
 
@@ -47,15 +39,8 @@ def _grantor(c: DdlContext, role: RoleDesc, node: GrantRole) -> int:
     may = c.acl_checker
     if role.superuser:
         may.must_be_superuser("alter superusers")
-    if not c.info.postgres.createrole_needs_admin:
-        grantor = find_role(c, node.grantor if node.gives and node.grantor is not None else CURRENT_USER)
-        if not (may.has_attribute("createrole") or may.may_use_admin(role.id)):
-            raise _needs_admin(role)
-        if grantor.id != c.info.role_id:
-            may.must_be_superuser("set grantor")
-        return grantor.id
     if node.grantor is None:
-        holders = (one for one in may.grantees if _holds_admin(c, one, role.id))
+        holders = (one for one in may.grantees if holds_admin(c.catalog, one, role.id))
         if (grantor_id := ROOT_ROLE_ID if may.superuser else next(holders, None)) is None:
             raise _needs_admin(role)
         return grantor_id
@@ -65,26 +50,19 @@ def _grantor(c: DdlContext, role: RoleDesc, node: GrantRole) -> int:
     if grantor.superuser:  # A dump names the first superuser of its server, for which root stands here.
         may.must_be_superuser("act as a superuser")
         return ROOT_ROLE_ID
-    if not may.administers(role.id) or (node.gives and not _holds_admin(c, grantor.id, role.id)):
+    lacks_admin = node.gives and not holds_admin(c.catalog, grantor.id, role.id)
+    if lacks_admin and may.superuser:  # A dump of PostgreSQL 15 names grantors that had only CREATEROLE.
+        c.warn(f'role "{grantor.name}" has no admin option on role "{role.name}", so root is the grantor')
+        return ROOT_ROLE_ID
+    if lacks_admin or not may.administers(role.id):
         raise _needs_admin(role)
     return grantor.id
 
 
 def _grants_by(c: DdlContext, role: RoleDesc, member: RoleDesc, grantor_id: int) -> list[Membership]:
-    """Return the grants of a membership that a grantor's statement changes.
-
-    By the older rules, a grant can stem from a role without the option ADMIN. It counts as a grant of root.
-    """
-    return [
-        one
-        for one in member.memberships
-        if one.role_id == role.id
-        and (
-            not c.info.postgres.tracks_membership_grantors
-            or one.grantor_id == grantor_id
-            or (grantor_id == ROOT_ROLE_ID and not _holds_admin(c, one.grantor_id, role.id))
-        )
-    ]
+    """Return the grants of a membership that a grantor's statement changes."""
+    grants = (one for one in member.memberships if one.role_id == role.id)
+    return [one for one in grants if grantor_id in (one.grantor_id, grantor_of(c.catalog, one))]
 
 
 def _with_options(grant: Membership, member: RoleDesc, options: dict[str, bool]) -> Membership:
@@ -108,18 +86,14 @@ def add_member(
         raise sql_error(
             SqlState.INVALID_GRANT_OPERATION, f'role "{role.name}" is a member of role "{member.name}"'
         )
-    if (
-        options.get("admin")
-        and c.info.postgres.tracks_membership_grantors
-        and _depends_on(c, role, grantor_id, member.id)
-    ):
+    if options.get("admin") and _depends_on(c, role, grantor_id, member.id):
         raise sql_error(
             SqlState.INVALID_GRANT_OPERATION, "ADMIN option cannot be granted back to your own grantor"
         )
     old = _grants_by(c, role, member, grantor_id)
     new = [_with_options(one, member, options) for one in old or [Membership(role.id)]]
     if options.get("inherit") is False:
-        # In the mode postgres15, ALTER ROLE … INHERIT would change a grant that follows the member's attribute.
+        # On a node of release 0.22, ALTER ROLE … INHERIT would change a grant that follows the member's attribute.
         new = [replace(one, inherit=False) for one in new]
     if new == old:
         c.note(f'role "{member.name}" is already a member of role "{role.name}"')
@@ -134,7 +108,7 @@ def _depends_on(c: DdlContext, role: RoleDesc, holder_id: int, source_id: int) -
         if one == source_id:
             continue
         holder = c.catalog.role_or_database(one)
-        if not isinstance(holder, RoleDesc) or not _holds_admin(c, one, role.id):
+        if not isinstance(holder, RoleDesc) or not holds_admin(c.catalog, one, role.id):
             return False
         grantors = {
             grant.grantor_id for grant in holder.memberships if grant.role_id == role.id and grant.admin
@@ -150,20 +124,21 @@ def _remove_member(c: DdlContext, role: RoleDesc, member: RoleDesc, grantor_id: 
         return
     kept = [_with_options(one, member, dict(node.options)) for one in old] if node.options else []
     _replace_grants(c, member, old, kept)
-    if c.info.postgres.tracks_membership_grantors and any(one.admin for one in old):
+    if any(one.admin for one in old):
         _revoke_dependents(c, role, member.id, cascade=node.cascade)
 
 
 def revoke_granted_by(c: DdlContext, grantor_ids: set[int]) -> None:
     """Revoke the memberships that these roles have granted, for DROP OWNED."""
-    for member in c.catalog.roles():
-        if grants := [one for one in member.memberships if one.grantor_id in grantor_ids]:
+    before = c.catalog
+    for member in before.roles():
+        if grants := [one for one in member.memberships if grantor_of(before, one) in grantor_ids]:
             _replace_grants(c, member, grants, [])
 
 
 def _revoke_dependents(c: DdlContext, role: RoleDesc, grantor_id: int, *, cascade: bool) -> None:
     """Revoke the grants of a grantor that has lost the option ADMIN, or raise 2BP01 without `cascade`."""
-    if _holds_admin(c, grantor_id, role.id):
+    if holds_admin(c.catalog, grantor_id, role.id):
         return
     for member_id in [one.id for one in c.catalog.dependents(grantor_id)]:
         member = c.catalog.by_id(member_id)

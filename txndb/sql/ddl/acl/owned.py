@@ -83,8 +83,7 @@ async def change_owned(c: DdlContext, node: ChangeOwned) -> str:
         c, [Address(one.id) for one in own if getattr(one, "database_id", 0)], cascade=node.cascade
     )
     store_acls(c, [left for found in _dependents(c, ids) if (left := _strip_roles(c, found, ids)) != found])
-    if c.info.postgres.tracks_membership_grantors:
-        revoke_granted_by(c, ids)
+    revoke_granted_by(c, ids)
     return "DROP OWNED"
 
 

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.catalog.acl.checker import role_name
+from txndb.sql.catalog.acl.checker import grantor_of, role_name
 from txndb.sql.catalog.acl.role_dependencies import role_dependencies
 from txndb.sql.catalog.acl.verifiers import ITERATIONS, SALT_BYTES, Verifier
 from txndb.sql.catalog.descriptors import (
@@ -36,7 +36,7 @@ from txndb.sql.ddl.role_names import find_role, must_not_be_reserved
 from txndb.sql.parse.ast.acl import CURRENT_USER, SESSION_USER, AlterRole, CreateRole, DropRole, GrantRole
 from txndb.sql.types import lookup_type, parse_text
 
-_BY_SUPERUSERS: Final = ("superuser", "replication", "bypassrls")
+_PASSED_ON: Final = ("superuser", "replication", "bypassrls", "createdb")
 _MD5: Final = re.compile("md5[0-9a-f]{32}")
 ITERATIONS_MAX: Final = 1_000_000
 COMPUTED_ITERATIONS_MAX: Final = 100_000
@@ -50,22 +50,17 @@ def _must_be_free(c: DdlContext, name: str) -> None:
 
 
 def must_manage(c: DdlContext, role: RoleDesc, verb: str) -> None:
-    """Require CREATEROLE to manage a role, and superuser to manage a superuser."""
+    """Require CREATEROLE and the option ADMIN to manage a role, and superuser to manage a superuser."""
     if role.superuser:
         c.acl_checker.must_be_superuser(f"{verb} superusers")
-    needs_admin = role.id != PUBLIC and c.info.postgres.createrole_needs_admin
-    if not c.acl_checker.has_attribute("createrole") or (
-        needs_admin and not c.acl_checker.administers(role.id)
-    ):
+    lacks_admin = role.id != PUBLIC and not c.acl_checker.administers(role.id)
+    if lacks_admin or not c.acl_checker.has_attribute("createrole"):
         raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f"permission denied to {verb} role")
 
 
 def _must_hand_out(c: DdlContext, attribute: str, verb: str) -> None:
     """Raise 42501 unless the user may give an attribute such as "replication" to a role, or take it away."""
-    if not c.info.postgres.createrole_needs_admin:
-        if attribute in _BY_SUPERUSERS:
-            c.acl_checker.must_be_superuser(f"{verb} roles with {attribute.upper()}")
-    elif not c.acl_checker.has_attribute(attribute):
+    if not c.acl_checker.has_attribute(attribute):
         message = f"permission denied to {verb} role"
         detail = f"Only a role with {attribute.upper()} may set this attribute."
         raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, message, detail=detail)
@@ -119,7 +114,7 @@ def _with_options(c: DdlContext, role: RoleDesc, options: dict[str, Any]) -> Rol
 
 async def create_role(c: DdlContext, node: CreateRole) -> str:
     options = {"login": node.login} | {option.name: option.value for option in node.options}
-    for name in (*_BY_SUPERUSERS, "createdb"):
+    for name in _PASSED_ON:
         if options.get(name):
             _must_hand_out(c, name, "create")
     must_manage(c, plain_role(0, node.name), "create")
@@ -133,9 +128,8 @@ async def create_role(c: DdlContext, node: CreateRole) -> str:
 
 
 def _grant_to_creator(c: DdlContext, role: RoleDesc) -> None:
-    if c.info.postgres.createrole_needs_admin:
-        options = {"admin": True, "inherit": False, "set": False}
-        add_member(c, role, find_role(c, CURRENT_USER), ROOT_ROLE_ID, options)
+    options = {"admin": True, "inherit": False, "set": False}
+    add_member(c, role, find_role(c, CURRENT_USER), ROOT_ROLE_ID, options)
     if wanted := _parameters(c).show("createrole_self_grant").lower().replace(",", " ").split():
         options = {"inherit": "inherit" in wanted, "set": "set" in wanted}
         add_member(c, role, find_role(c, CURRENT_USER), c.info.role_id, options)
@@ -160,15 +154,13 @@ async def alter_role(c: DdlContext, node: AlterRole) -> str:
                 SqlState.FEATURE_NOT_SUPPORTED, "the current user and the session user cannot be renamed"
             )
         _must_be_free(c, options["name"])
-    for name in (*_BY_SUPERUSERS, "createdb"):
-        if name in options or (
-            name == "replication" and role.replication and not c.info.postgres.createrole_needs_admin
-        ):
+    for name in _PASSED_ON:
+        if name in options:
             _must_hand_out(c, name, "alter")
     if role.id != c.info.role_id or set(options) - {"password"}:
         must_manage(c, role, "alter")
-    if options.get("inherit") not in (None, role.inherit) and c.info.postgres.fixes_inherit_at_grant:
-        # The attribute is then only the default for later grants.
+    if options.get("inherit") not in (None, role.inherit):
+        # The attribute is only the default for later grants.
         grants = tuple(replace(one, inherit=one.is_inherited_by(role)) for one in role.memberships)
         role = replace(role, memberships=grants)
     made = _with_options(c, role, options)
@@ -197,7 +189,7 @@ async def drop_role(c: DdlContext, node: DropRole) -> str:
 
 
 async def _drop(c: DdlContext, role: RoleDesc, dropped_ids: set[int]) -> None:
-    """Drop one of the roles `dropped_ids`. Since PostgreSQL 16, it must not be the grantor of what remains."""
+    """Drop one of the roles `dropped_ids`. It must not be the grantor of what remains."""
     if role.id in (c.info.role_id, c.info.session_role_id):
         raise sql_error(SqlState.OBJECT_IN_USE, "current user cannot be dropped")
     must_manage(c, role, "drop")
@@ -214,11 +206,11 @@ async def _drop(c: DdlContext, role: RoleDesc, dropped_ids: set[int]) -> None:
             database = c.catalog.descriptors[getattr(found, "database_id", home_id)]
             elsewhere = database.id != c.info.database_id and f"objects in database {database.name}"
             reasons += [elsewhere or str(one) for one in role_dependencies(found) if one.role_id == role.id]
-        elif c.info.postgres.tracks_membership_grantors and found.id not in dropped_ids:
+        elif found.id not in dropped_ids:
             reasons += [
                 f"privileges for membership of role {found.name} in role {role_name(c.catalog, one.role_id)}"
                 for one in found.memberships
-                if one.grantor_id == role.id and one.role_id not in dropped_ids
+                if grantor_of(c.catalog, one) == role.id and one.role_id not in dropped_ids
             ]
     reasons += await large_object_dependencies(c, role)
     if reasons:

@@ -111,11 +111,7 @@ def _altered(c: DdlContext, domain: TypeDesc, action: ast.AlterAction) -> TypeDe
     checks = {check.name: check for check in domain.checks}
     not_null = domain_not_null(domain)
     match action:
-        case ast.DropConstraint(name=name) if (
-            not_null
-            and name == not_null.name
-            and (not action.if_exists or c.info.postgres.names_not_null_constraints)
-        ):
+        case ast.DropConstraint(name=name) if not_null and name == not_null.name:
             return replace(domain, not_null=False, not_null_constraint=None)
         case CommentConstraint(name=name) if not_null and name == not_null.name:
             return replace(domain, not_null_constraint=replace(not_null, comment=action.text))

@@ -1,4 +1,4 @@
-"""Refuses, or warns of, indexes, generated columns and partition keys that use `current_user` or the like.
+"""Refuses indexes, generated columns and partition keys that use `current_user` or the like.
 
 PostgreSQL refuses them all. Earlier releases accepted them, so existing ones can still be rebuilt and inherited.
 """
@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from typing import Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
@@ -15,13 +14,8 @@ from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.definitions import Definition, nodes_of
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.ddl.context import DdlContext, DdlNotice
+from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.expressions.definitions import row_binder, syntax_of
-
-_DETAIL: Final = (
-    "The expression uses current_user or a similar value, so each session computes its own result. "
-    "Queries do not use it to find rows."
-)
 
 
 def uses_session_values(st: BindContext, table: TableDesc, definition: Definition) -> bool:
@@ -46,10 +40,8 @@ def check_session_values(c: DdlContext, before: Catalog) -> None:
         messages = _complaints(c.inspecting(), table, with_inherited=False)
         if messages and earlier is not None:
             messages -= _complaints(c.statement(before), earlier, with_inherited=True)
-        for message in messages:
-            if c.info.postgres.refuses_session_dependent_definitions:
-                raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, message)
-            c.notices.append(DdlNotice("WARNING", SqlState.INVALID_OBJECT_DEFINITION, message, _DETAIL))
+        if messages:
+            raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, next(iter(messages)))
 
 
 def _complaints(st: BindContext, table: TableDesc, *, with_inherited: bool) -> Counter[str]:

@@ -13,6 +13,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.scalar.calls import gives_whole_result, result_type
 from txndb.sql.binder.scalar.overloads import is_determined, visible_functions
+from txndb.sql.binder.scalar.revisions import stored_version
 from txndb.sql.binder.scope import must_be_here
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.dependencies import Address
@@ -48,6 +49,7 @@ from txndb.sql.parse.ast.routines import (
     Signature,
     TypeOfColumn,
 )
+from txndb.sql.types.context import call_as_stored
 from txndb.sql.types.core import RECORD, TRIGGER, VOID, type_by_oid
 from txndb.sql.types.representations import ValueKind
 
@@ -90,7 +92,11 @@ async def create_routine(c: DdlContext, node: CreateRoutine) -> str:
     made = await store_routine(c, made, or_replace=node.or_replace)
     if made.sql_body_kind or not c.info.parameters or c.info.parameters.show("check_function_bodies") == "on":
         with located_in(body), routines_of(c.env).call_stack.settings(made.settings):
-            _check_body(c, made, old)
+            if made.is_immutable and not made.sql_body_kind:  # Its names must resolve as when it runs.
+                major = stored_version(c.statement()).major
+                call_as_stored(major, lambda env: _check_body(c, made, old), c.env)
+            else:
+                _check_body(c, made, old)
     return f"CREATE {node.kind}"
 
 

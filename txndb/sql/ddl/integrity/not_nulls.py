@@ -46,13 +46,6 @@ def as_column_action(c: DdlContext, table: TableDesc, action: ast.AlterAction) -
     """Turn DROP or VALIDATE CONSTRAINT of a NOT NULL constraint into the action on its column, and keep others."""
     if not isinstance(action, ast.DropConstraint | ast.ValidateConstraint):
         return action
-    # Older scripts use IF EXISTS to drop a CHECK of such a name, after they have replaced it by NOT NULL.
-    if (
-        isinstance(action, ast.DropConstraint)
-        and action.if_exists
-        and not c.info.postgres.names_not_null_constraints
-    ):
-        return action
     if (name := not_null_column(c.catalog, table, action.name)) is None:
         return action
     return ast.SetNotNull(name, not_null=isinstance(action, ast.ValidateConstraint), origin="IMPLIED")
@@ -96,7 +89,7 @@ async def set_not_null(c: DdlContext, table: TableDesc, action: ast.SetNotNull) 
         _check_may_merge(c, column, constraint, action)
         constraint = replace(constraint, local=constraint.local or action.origin != "IMPLIED")
     else:
-        if action.origin == "ADD" and action.name and c.info.postgres.names_not_null_constraints:
+        if action.origin == "ADD" and action.name:
             _refuse_name(c, table, action.name)
         is_free = action.name and not not_null_column(c.catalog, table, action.name)
         constraint = NotNullDesc(action.name if action.name and is_free else "", action.no_inherit, is_local)
@@ -113,11 +106,7 @@ def _check_may_merge(c: DdlContext, column: ColumnDesc, known: NotNullDesc, acti
         problem = "differs in NO INHERIT"
     elif action.origin == "ADD" and action.valid and not column.not_null:
         problem = "is NOT VALID"
-    elif (
-        action.origin == "ADD"
-        and action.name not in (None, known.name)
-        and c.info.postgres.names_not_null_constraints
-    ):
+    elif action.origin == "ADD" and action.name not in (None, known.name):
         problem = "has another name"
     else:
         return
@@ -159,10 +148,9 @@ def check_not_nulls(c: DdlContext, before: Catalog) -> None:
                 SqlState.FEATURE_NOT_SUPPORTED,
                 "not-null constraints on partitioned tables cannot be NO INHERIT",
             )
-        if c.info.postgres.names_not_null_constraints:
-            known = _repeated_names(old) if isinstance(old, TableDesc) else set()
-            if repeated := _repeated_names(table) - known:
-                raise _name_taken(table, min(repeated))
+        known = _repeated_names(old) if isinstance(old, TableDesc) else set()
+        if repeated := _repeated_names(table) - known:
+            raise _name_taken(table, min(repeated))
 
 
 def _repeated_names(table: TableDesc) -> set[str]:

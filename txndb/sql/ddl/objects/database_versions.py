@@ -19,22 +19,15 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.functions.definition import Function, RevisionScope
 from txndb.sql.functions.registry import FUNCTIONS, OPERATORS
 from txndb.sql.types.core import TSQUERY, TSVECTOR
-from txndb.sql.types.postgres_versions import BY_MAJOR, DatabaseVersions, PostgresVersion
+from txndb.sql.types.postgres_versions import BY_MAJOR, NEWEST_VERSIONS, DatabaseVersions
 
 VERSION_OPTIONS: Final = frozenset(DatabaseVersions.__struct_fields__)
 
 
-def default_versions(postgres: PostgresVersion) -> DatabaseVersions:
-    """Return the versions of a database that is created in a compatibility mode."""
-    return DatabaseVersions(
-        function_version=postgres.major, stemmer_version=postgres.major, unaccent_version=postgres.major
-    )
-
-
 def new_versions(c: DdlContext, template: DatabaseDesc | None, given: Mapping[str, str]) -> DatabaseVersions:
-    """Return the versions for CREATE DATABASE, from its options, its template and its session's mode."""
+    """Return the versions for CREATE DATABASE, from its options and its template."""
     if template is None or (template.name in BUILT_IN_TEMPLATES and not c.catalog.tables(template.id)):
-        return _with_options(default_versions(c.info.postgres), given)
+        return _with_options(NEWEST_VERSIONS, given)
     return changed_versions(c, template, given)
 
 

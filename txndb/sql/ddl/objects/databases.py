@@ -32,6 +32,7 @@ from txndb.sql.parse.keywords import words
 from txndb.sql.types import icu
 from txndb.sql.types.collations import DEFAULT, FULL_CASE_LOCALE, icu_locale
 from txndb.sql.types.encodings import find_encoding
+from txndb.sql.types.postgres_versions import POSTGRES_18
 
 _ALTERABLE: Final = frozenset(("allow_connections", "connection_limit", "is_template"))
 _FIXED: Final = words(
@@ -102,10 +103,9 @@ async def _create_from_template(
         isinstance(one, ExtensionDesc) for one in catalog.contents(template.id)
     )
     is_open_to_all = recorded(template).get("datistemplate")
-    is_default = is_open_to_all and template.name == TEMPLATE1
     is_foreign = _has_taken_a_built_in_name(c, template)
-    if is_empty and (is_foreign or not (c.info.postgres.has_built_in_templates or is_default)):
-        # Earlier releases let everyone use an empty template, and copied neither its locale nor its privileges.
+    if is_empty and is_foreign:
+        # Its owner must not choose the locale or the privileges of the databases of others.
         await _create_from_empty_template(c, template, database)
         return
     if is_foreign:
@@ -250,7 +250,7 @@ def _with_access(database: DatabaseDesc, given: dict[str, str]) -> DatabaseDesc:
 
 async def alter_database(c: DdlContext, node: ast.AlterDatabase) -> str:
     defaults = {"allow_connections": "true", "connection_limit": "-1", "is_template": "false"}
-    defaults |= dict.fromkeys(VERSION_OPTIONS, str(c.info.postgres.major))
+    defaults |= dict.fromkeys(VERSION_OPTIONS, str(POSTGRES_18.major))
     given = given_options(node.options, _ALTERABLE | VERSION_OPTIONS)
     given = {option.name: given.get(option.name, defaults[option.name]) for option in node.options}
     database = c.find_database(node.name)

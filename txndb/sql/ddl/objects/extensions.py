@@ -37,7 +37,7 @@ async def create_extension(c: DdlContext, node: ast.CreateExtension) -> str:
         return "CREATE EXTENSION"
     if not available.trusted:
         c.acl_checker.must_be_superuser(f'create extension "{node.name}"')
-    versions = available.versions_in(c.info.postgres)
+    versions = available.versions
     version = versions[-1] if node.version is None else node.version
     if version not in versions:
         message = (
@@ -81,9 +81,7 @@ async def update_extension(c: DdlContext, node: ast.UpdateExtension) -> str:
     found = find_extension(c, node.name)
     assert found is not None
     available = EXTENSIONS[found.name]
-    versions = available.versions_in(c.info.postgres)
-    if found.version not in versions:  # A session that behaves as a newer PostgreSQL has installed it.
-        versions += (found.version,)
+    versions = available.versions
     version = versions[-1] if node.version is None else node.version
     if version == found.version:
         c.note(f'version "{version}" of extension "{found.name}" is already installed')

@@ -35,7 +35,6 @@ from txndb.sql.parse.ast.definitions import (
 )
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.types.search.configurations import (
-    ESTONIAN_OIDS,
     NAMES,
     NOUNS,
     SKIPPED_TYPES,
@@ -73,8 +72,6 @@ def maybe_search_object(c: DdlContext, kind: ObjectKind, name: ast.Name) -> Sear
     """Return a user's configuration or dictionary, or None if there is none. Raise 42501 for a built-in one."""
     must_be_here(c.info, name)
     if (oid := find_search_oid(CatalogContext(c.catalog, c.info), SEARCH_KINDS[kind], name.parts)) is None:
-        return None
-    if oid in ESTONIAN_OIDS and not c.info.postgres.has_catalog_of_18:
         return None
     if not isinstance(stored := c.catalog.by_id(oid), SearchDesc):
         raise sql_error(

@@ -79,7 +79,7 @@ def _find_table(c: DdlContext, name: ast.Name) -> TableDesc:
         _refuse("relation", name.name, f"{noun(relation)}s")
     if c.index(name) is not None:
         raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{name.name}" is an index')
-    if c.virtual.find(name.schema or "pg_catalog", name.name, c.info.postgres) is not None:
+    if c.virtual.find(name.schema or "pg_catalog", name.name) is not None:
         _refuse("relation", name.name, "system tables")
     if name.schema is not None:
         c.find_schema(name.schema)

@@ -31,7 +31,6 @@ from txndb.sql.catalog.inheritance import visible_columns
 from txndb.sql.catalog.not_nulls import not_nulls_of, passes_on_not_null
 from txndb.sql.catalog.oids import oid_of
 from txndb.sql.catalog.rowtypes import stored_fields
-from txndb.sql.catalog.without_effect import warning
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.expressions.definitions import Draft, draft_of, with_drafts_defined
 from txndb.sql.ddl.expressions.virtual_columns import refuse_virtual
@@ -309,10 +308,7 @@ def make_column(
             said = not constraint.negated
         elif isinstance(constraint, ast.Generated):
             if constraint.expr is not None:
-                # Earlier releases stored such a column, and programs rely on that, for example to index it.
-                is_virtual = constraint.is_virtual and c.info.postgres.has_virtual_columns
-                if constraint.is_virtual and not is_virtual:
-                    c.warn(warning("definitions", "virtual", "VIRTUAL"))
+                is_virtual = constraint.is_virtual
                 generated = Draft(constraint.expr)
                 continue
             _check_identity(definition, of, constraint, oid, serial=serial, repeated=bool(identity))
@@ -415,7 +411,7 @@ def _like_source(c: DdlContext, name: ast.Name) -> TableDesc:
     """Return the source of LIKE: a table, or the columns of a view or system relation described as a table."""
     columns: tuple[ColumnDesc, ...] | None = None
     found = c.relation(name)
-    virtual = c.virtual.find(name.schema or "pg_catalog", name.name, c.info.postgres)
+    virtual = c.virtual.find(name.schema or "pg_catalog", name.name)
     if found is not None:
         c.acl_checker.must_have(found, SELECT)
     if isinstance(found, ViewDesc):

@@ -125,11 +125,7 @@ class ReferentialAction:
             await self._change_children(removed, new, x, cache)
         if not self.writes or self._may_write_removed_key:
             key = await self.referenced_key(removed, x, cache, may_be_replaced=self.kind != RESTRICT)
-            if (
-                key is not None
-                and self.kind == RESTRICT
-                and session_of(x.env).info.postgres.restrict_has_own_sqlstate
-            ):
+            if key is not None and self.kind == RESTRICT:
                 raise self.reference.still_referenced(removed[key], x.env, SqlState.RESTRICT_VIOLATION)
             if key is not None:
                 raise self.reference.still_referenced(removed[key], x.env)

@@ -58,8 +58,6 @@ class Name(Node, frozen=True, eq=False):
 
     When it is set, the binder finds the object by id and ignores the name.
     """
-    postgres_major: int = 0
-    """For a system relation in a stored definition, the version of PostgreSQL whose form of it is meant."""
 
     @property
     def name(self) -> str:

@@ -39,7 +39,7 @@ class SchemaLocks:
         self._precautions = NO_KEYS
         """The keys that are locked only to prevent deadlocks. The node releases them if the session stays idle."""
         self.excludes_writers = False
-        """Whether its DDL ran with `PostgresVersion.migrations_exclude_writers`."""
+        """Whether it has run DDL, after which it shuts out the writers of an altered table before it locks a row."""
         self._queued_references: frozenset[int] = frozenset()
         """The ids of the reference tables whose descriptors it has locked."""
         self._compared: tuple[Catalog, Catalog] | None = None

@@ -41,8 +41,7 @@ class Identity:
     def note_semantics(self, semantics: Semantics) -> None:
         """Resolve names by these semantics, and keep the plans of different semantics apart in the caches."""
         info = self._functions.info
-        postgres = semantics.postgres if semantics.is_stored else info.postgres
-        info.prefers_built_in_names = postgres.prefers_built_in_names
+        info.prefers_built_in_names = semantics.postgres.prefers_built_in_names
         self._semantics_key = f" {semantics.major} {semantics.is_stored}"
         info.privileges_key = self._roles_key + self._semantics_key
 
@@ -88,7 +87,7 @@ class Identity:
         info.user = user.name
         info.role_id = user.id
         info.session_role_id = self.session_user.id
-        self._roles_key = f"{user.id} {info.session_role_id} {info.row_security} {info.postgres.major}"
+        self._roles_key = f"{user.id} {info.session_role_id} {info.row_security}"
         info.privileges_key = self._roles_key + self._semantics_key
         self._search_path.refresh()
 

@@ -21,7 +21,6 @@ from txndb.sql.catalog.without_effect import warning
 from txndb.sql.optimizer.rules import OPTIONAL_RULES
 from txndb.sql.types.context import Styles
 from txndb.sql.types.encodings import find_encoding
-from txndb.sql.types.postgres_versions import COMPATIBILITY
 from txndb.sql.types.search.configurations import NAMES, built_in_oid
 from txndb.sql.types.text.identifiers import parse_ident
 from txndb.sql.types.text.strings import quote_ident
@@ -131,6 +130,7 @@ _UNSUPPORTED: Final = (
     ("transform_null_equals", "on"),
 )
 _REPORTED: Final = [setting.name for setting in SETTINGS.values() if "reported" in setting.context]
+COMPATIBILITY: Final = "txndb.compatibility"
 ROLE: Final = "role"
 AUTHORIZATION: Final = "session_authorization"
 GUARDED: Final = (

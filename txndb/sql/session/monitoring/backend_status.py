@@ -217,8 +217,7 @@ class BackendStatus:
         if not waits.pending_request:
             return None
         is_migration = waits.changes_schema or (lease is not None and lease.runs_ddl)
-        is_quiet = self._context.info.postgres.row_waits_are_quiet and not self._context.timeouts.lock_us
-        is_expected = is_quiet and waits.no_wound and not is_migration
+        is_expected = waits.no_wound and not (is_migration or self._context.timeouts.lock_us)
         return PendingWait(began_us, block.txn.attempt_id, waits.pending_request, is_expected)
 
     def explain_wait(self, notice: Notice) -> None:

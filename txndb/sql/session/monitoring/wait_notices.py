@@ -122,10 +122,7 @@ def _notice_about(blocker: SessionState) -> Notice:
         f"Commit or roll back that transaction, or end it with pg_terminate_backend({blocker.process_id}). "
     )
     if blocker.has_only_read and not blocker.advisory:
-        hint += (
-            "It has only read, so such waits are avoided by setting txndb.compatibility = postgres18 for its database, "
-            "or txndb.reader_yield_after = '100ms' for its session."
-        )
+        hint += "It has only read, so txndb.reader_yield_after = '100ms' in its session avoids such waits."
     else:
         hint += "Setting idle_in_transaction_session_timeout limits such waits."
     message = f"waiting for process {blocker.process_id}, which is idle in a transaction"

@@ -159,10 +159,9 @@ class AlterRecursion:
             and not action.no_inherit
             and not all(column_of(child, column.name).not_null for child in self._children(table))
         ):
-            is_strict = self._c.info.postgres.names_not_null_constraints
-            if table.strategy or (is_strict and action.origin != "SET") or not action.valid:
+            if table.strategy or action.origin != "SET" or not action.valid:
                 self._refuse_only(table)
-            action = replace(action, no_inherit=is_strict and not column.refuses_nulls)
+            action = replace(action, no_inherit=not column.refuses_nulls)
         self._store_not_nulls(table)
         await self._do(table, action)
         if not self._only:
@@ -178,19 +177,13 @@ class AlterRecursion:
             await self._do(one, implied)
 
     async def _drop_not_null(self, table: TableDesc, action: ast.SetNotNull) -> None:
-        """Drop a NOT NULL constraint. In PostgreSQL 18, unlike 15, a child keeps one that it also has for itself."""
-        is_strict = self._c.info.postgres.names_not_null_constraints
+        """Drop a NOT NULL constraint. A child keeps one that it also has for itself."""
         name = column_of(table, action.column).name
-        if parents_with_not_null(self._c.catalog, table, name) and (is_strict or table.bound is not None):
+        if parents_with_not_null(self._c.catalog, table, name):
             raise sql_error(
                 SqlState.INVALID_TABLE_DEFINITION, f'column "{name}" is marked NOT NULL in parent table'
             )
         self._store_not_nulls(table)
-        if not (is_strict or self._only) and (
-            passes_on_not_null(table, name) or not column_of(table, name).refuses_nulls
-        ):
-            await self._apply_to_hierarchy(table, action)
-            return
         await self._do(table, action)
         for child in self._children(table) if passes_on_not_null(table, name) else ():
             own = column_of(child, name).not_null_constraint
@@ -247,7 +240,7 @@ class AlterRecursion:
             _definition(inherited_column(self._c, self._c.current(table), column), action.column),
         )
         # A child may have had the column already.
-        if column.not_null and self._c.info.postgres.names_not_null_constraints:
+        if column.not_null:
             await self._pass_on_not_null(table, column.name, valid=True)
         await self._add_checks_to_children(table)
 

@@ -180,7 +180,6 @@ async def _clone_foreign_keys(c: DdlContext, parent: TableDesc, child: TableDesc
             one
             for one in child.foreign_keys
             if replace(one, id=key.id, name=key.name, comment="", valid=key.valid) == wanted
-            and (one.valid or not key.valid or c.info.postgres.validates_attached_keys)
         ]
         if found:
             valid = key.enforced and (key.valid or found[0].valid)
@@ -218,9 +217,8 @@ def _share_identities(c: DdlContext, earlier: Descriptor | None, parent: TableDe
     known = {column.sequence_id for column in earlier_columns if column.identity}
     for name, column in visible_columns(parent).items():
         own = column_of(child, name)
-        begins = (
-            column.identity and column.sequence_id not in known and c.info.postgres.partitions_share_identity
-        )
+        # A partition from a dump of PostgreSQL 15 can have an identity of its own, which it keeps.
+        begins = column.identity and column.sequence_id not in known and not own.identity
         if own.has_parent_identity or (begins and own.not_null and own.default is None):
             sequence_id = column.sequence_id if column.identity else 0
             child = child.with_column(replace(own, identity=column.identity, sequence_id=sequence_id))
