@@ -19,6 +19,7 @@ from txndb.sql.catalog.partition_bounds import bounds_of, datum_value, key_types
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, session_of
 from txndb.sql.functions.definition import CatalogFunction
+from txndb.sql.parse.deparse import quote_literal
 from txndb.sql.system.builtin import btree_class, type_facts
 from txndb.sql.system.lookup import table_having
 from txndb.sql.system.objects import element_text
@@ -27,7 +28,6 @@ from txndb.sql.system.sections import each, later
 from txndb.sql.types import format_text
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, INT4, OID, RECORD, REGCLASS, TEXT, SqlType
-from txndb.sql.types.text.strings import quote_literal
 
 
 def _links(catalog: Catalog, table: TableDesc) -> Iterator[tuple[int, list[int]]]:
