@@ -93,7 +93,7 @@ def _search_configuration(value: str) -> str:
     try:
         name = ".".join(map(quote_ident, parse_ident(value)))
     except SqlError:
-        raise sql_error(SqlState.INVALID_NAME, "invalid name syntax") from None
+        raise SETTINGS["default_text_search_config"].invalid(value) from None
     oid = built_in_oid("regconfig", name)
     return name if oid is None else f"pg_catalog.{NAMES['regconfig'][oid]}"
 
