@@ -134,3 +134,20 @@ def empty_postgres(postgres_url):
 def test_output_plugins_and_slot_functions_match_postgresql(empty_postgres):
     with closing(txndb.connect(":memory:", autocommit=True)) as connection:
         assert list(transcript(connection)) == list(transcript(empty_postgres))
+
+
+def test_column_list_sends_a_stored_generated_column():
+    with closing(txndb.connect(":memory:", autocommit=True)) as connection:
+        for sql in (
+            "CREATE TABLE t (k int PRIMARY KEY, v int, twice int GENERATED ALWAYS AS (v * 2) STORED)",
+            "CREATE PUBLICATION p FOR TABLE t (k, twice)",
+            "SELECT pg_create_logical_replication_slot('s', 'pgoutput')",
+            "INSERT INTO t VALUES (1, 21)",
+        ):
+            connection.execute(sql)
+        messages = connection.execute(
+            "SELECT data FROM pg_logical_slot_peek_binary_changes("
+            "'s', NULL, NULL, 'proto_version', '1', 'publication_names', 'p')"
+        )
+        (insert,) = (data for (data,) in messages if data.startswith(b"I"))
+    assert insert.endswith(b"N\0\2" + b"t\0\0\0\x011" + b"t\0\0\0\x0242")
