@@ -43,7 +43,9 @@ from txndb.sql.types.casts import find_cast
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
     ANY,
+    CHAR_INTERNAL,
     DEFINITIONS,
+    TEXT,
     UNKNOWN,
     VOID,
     Precedence,
@@ -310,6 +312,13 @@ def declared_operator(
             raise AmbiguousError
         found = next((one for one in candidates if one.args == exact), None) or _best(candidates, oids)
     except AmbiguousError:
+        # PostgreSQL 14 could join a "char" to a text, and the queries of its psql rely on that.
+        if (
+            name == "||"
+            and CHAR_INTERNAL.oid in oids
+            and {*oids} <= {CHAR_INTERNAL.oid, TEXT.oid, UNKNOWN.oid}
+        ):
+            return declared_operator(name, TEXT, TEXT)
         hint = f"Could not choose a best candidate operator. {_ADD_CASTS}"
         raise sql_error(
             SqlState.AMBIGUOUS_FUNCTION, f"operator is not unique: {_infix(name, left, right)}", hint=hint

@@ -631,18 +631,20 @@ def pg_opclass(view: View) -> Iterator[Row]:
             "opcname": name,
             "opcnamespace": member_namespace(view, extension),
             "opcowner": ROOT_ROLE_ID,
-            "opcfamily": family,
+            "opcfamily": family or oid,
             "opcintype": type_oid,
             "opcdefault": usual,
         }
 
 
 def pg_opfamily(view: View) -> Iterator[Row]:
-    for oid, name in sorted({family: name for _, _, family, _, name in OPERATOR_CLASSES if family}.items()):
+    """List the families of the default B-tree classes. Each other class has a family of its own oid and name."""
+    names = {family: name for _, _, family, _, name in OPERATOR_CLASSES}
+    for oid, member in sorted({row["opcfamily"]: row for row in pg_opclass(view)}.items()):
         yield {
             "oid": oid,
-            "opfmethod": BTREE.oid,
-            "opfname": name,
+            "opfmethod": member["opcmethod"],
+            "opfname": names.get(oid, member["opcname"]),
             "opfnamespace": PG_CATALOG_OID,
             "opfowner": ROOT_ROLE_ID,
         }
