@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.migrations import sql
-from tests.support.postgres.server import postgres_program
+from tests.support.postgres.server import REFERENCE_VERSION, find_postgres, not_installed, postgres_program
 from tests.support.waiting import wait_until
 from txndb.tools.localcluster import LocalCluster
 
@@ -22,9 +22,11 @@ def node(tmp_path_factory):
 
 
 @pytest.fixture
-def servers(peer_url, peer_version, node, monkeypatch):
+def servers(peer_url, node, monkeypatch):
     """The URLs of PostgreSQL and txndb, without a database."""
-    programs = postgres_program("pg_dump", peer_version).parent
+    if find_postgres() is None:  # Only its pg_dump can read txndb.
+        pytest.skip(not_installed(REFERENCE_VERSION))
+    programs = postgres_program("pg_dump").parent
     monkeypatch.setenv("PATH", f"{Path(sys.executable).parent}:{programs}", prepend=":")
     urls = [url.rpartition("/")[0] for url in (peer_url, node.url)]
     yield urls

@@ -53,6 +53,8 @@ def test_cutover_names_each_table_partition_column_and_type_that_differs(databas
 @on_newest_postgres
 def test_cutover_names_a_differing_row_and_accepts_only_the_named_differences(databases):
     source, target = databases
+    sql(source, "CREATE DATABASE db_c TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'")
+    source += "_c"  # Its text search leaves the case of other letters than those of ASCII.
     sql(
         source,
         """CREATE TABLE accounts (id int PRIMARY KEY, note text, balance numeric, "system_user" bool);
@@ -60,7 +62,7 @@ def test_cutover_names_a_differing_row_and_accepts_only_the_named_differences(da
         CREATE SCHEMA "system_user"; CREATE TABLE "system_user".log (line text);
         INSERT INTO "system_user".log VALUES ('a'), ('a'), ('b');
         CREATE TABLE posts (body text, words tsvector GENERATED ALWAYS AS (to_tsvector('english', body)) STORED);
-        INSERT INTO posts VALUES ('We added a page.')""",
+        INSERT INTO posts VALUES ('We added a page on Évian.')""",
     )
     migrate(source, target, "--yes", "--no-follow")
     sql(

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from psycopg.conninfo import conninfo_to_dict
 
 from tests.support.migrations import LEFTOVERS, migrate, sql
-from tests.support.postgres.server import postgres_program
+from tests.support.postgres.server import OLDEST_PEER_VERSION, REFERENCE_VERSION, postgres_program
 from tests.support.waiting import wait_until
 from txndb.shell.migrate import cutover
 from txndb.shell.migrate.address import connection_string, parse_url
@@ -64,7 +64,7 @@ The cutover is complete. Start the application on the target.
 pytestmark = pytest.mark.process
 
 
-def test_migration_guide_commands_move_a_database_to_txndb_and_back(servers, tmp_path):
+def test_migration_guide_commands_move_a_database_to_txndb_and_back(servers, peer_version, tmp_path):
     old, new = (f"{server}/shop" for server in servers)
     for statement in (
         "CREATE ROLE app",
@@ -82,6 +82,9 @@ def test_migration_guide_commands_move_a_database_to_txndb_and_back(servers, tmp
     )
     _, *blocks = re.findall(r"^```sh\n(.*?)^```", GUIDE.read_text("utf-8"), re.MULTILINE | re.DOTALL)
     environment = os.environ | {"OLD": servers[0], "NEW": servers[1]}
+    if peer_version < REFERENCE_VERSION:  # Its own programs suffice, but they cannot dump txndb.
+        environment["PATH"] = f"{postgres_program('pg_dump', peer_version).parent}:{environment['PATH']}"
+        blocks = [block for block in blocks if not re.search(r'pg_dump .*"\$NEW', block)]
     in_use, idle = old, new
     order_count = 20
     output = ""
@@ -266,7 +269,7 @@ def test_migration_names_the_compatibility_setting_and_sets_it_only_on_request(d
     assert "needs a target on txndb" in migrate(target, source, "--compatibility", "postgres18", exit_code=1)
 
 
-@pytest.mark.parametrize(("answer", "expected"), [("y", "postgres18"), ("n", "postgres15")])
+@pytest.mark.parametrize(("answer", "expected"), [("y", "postgres18"), ("n", "none")])
 def test_migration_asks_whether_to_set_the_compatibility_setting(databases, answer, expected):
     source, target = databases
     with (
@@ -276,3 +279,36 @@ def test_migration_asks_whether_to_set_the_compatibility_setting(databases, answ
     ):
         offer_compatibility(old, new, may_ask=True)
     assert sql(target, "SHOW txndb.compatibility") == [(expected,)]
+
+
+@pytest.mark.parametrize("peer_version", [OLDEST_PEER_VERSION])
+def test_database_moves_from_txndb_to_postgres_15_with_pg_dump_18(databases, monkeypatch):
+    target, source = databases
+    for url in databases:
+        sql(url, "CREATE ROLE clerk")
+    sql(
+        source,
+        """CREATE TABLE orders (id int CONSTRAINT has_id NOT NULL PRIMARY KEY, price int);
+        CREATE TABLE paid_orders (PRIMARY KEY (id)) INHERITS (orders); ALTER TABLE paid_orders ALTER price SET NOT NULL;
+        CREATE TABLE "Big orders" (note text DEFAULT 'a,
+    NOT NULL id
+b', CONSTRAINT is_priced NOT NULL price) INHERITS (orders);
+        CREATE TABLE visits (n int, twice int GENERATED ALWAYS AS (2 * n) STORED);
+        CREATE TABLE parts (k int NOT NULL, v int) PARTITION BY LIST (k);
+        CREATE TABLE part PARTITION OF parts (v NOT NULL) DEFAULT;
+        GRANT ALL ON orders TO clerk; REVOKE DELETE ON orders FROM clerk;
+        INSERT INTO paid_orders VALUES (1, 5); INSERT INTO visits VALUES (1); INSERT INTO parts VALUES (1, 1)""",
+    )
+    with monkeypatch.context() as patch:
+        patch.setenv("PATH", str(postgres_program("pg_dump", OLDEST_PEER_VERSION).parent), prepend=":")
+        assert "client programs of version 18" in migrate(source, target, "--check", exit_code=1)
+    output = migrate(source, target, "--yes", "--no-follow")
+    assert "will not carry over" not in output, output
+    sql(source, "UPDATE visits SET n = 2")
+    migrate(source, target, "--yes", "--cutover")
+    state = """SELECT (SELECT twice FROM visits), (SELECT price FROM paid_orders), (SELECT v FROM part),
+        has_table_privilege('clerk', 'orders', 'UPDATE'), has_table_privilege('clerk', 'orders', 'DELETE'),
+        (SELECT attnotnull FROM pg_attribute WHERE attrelid = 'paid_orders'::regclass AND attname = 'price')"""
+    default = "SELECT column_default FROM information_schema.columns WHERE column_name = 'note'"
+    assert sql(target, default) == sql(source, default)
+    assert sql(target, state) == [(4, 5, 1, True, False, True)]

@@ -17,6 +17,7 @@ from txndb.shell.migrate.errors import MigrationError
 from txndb.shell.migrate.identities import identity_obstacles, print_identity_changes
 from txndb.shell.migrate.migration import Migration
 from txndb.shell.migrate.obstacles import check_may_publish, check_servers, refuse
+from txndb.shell.migrate.older_targets import adapted
 from txndb.shell.migrate.rights import lost_rights
 from txndb.shell.migrate.routines import failing_routines
 from txndb.shell.migrate.schema import Refusal, dump_schema, trying_schema
@@ -66,7 +67,7 @@ def check(migration: Migration) -> Report:
         )
     copied_lexemes = search_columns(source, list(source.logged_tables()))
     new_versions = version_changes(source, target)
-    statements = [*new_versions, *dump_schema(source)]
+    statements = [*new_versions, *adapted(dump_schema(source), target)]
     with trying_schema(target, statements) as refusals:
         _check_roles(refusals)
         target.run("SET LOCAL search_path = pg_catalog")
