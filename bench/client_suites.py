@@ -28,7 +28,7 @@ import psycopg
 
 from bench.client_suite_list import DATABASE, REPORT, REQUIREMENTS, ROOT, SUITES, VERSIONS, Suite
 from bench.support.clusters import temporary_cluster
-from bench.support.postgres import behaving_as, find_postgres, not_installed, temporary_postgres
+from bench.support.postgres import POSTGRES_ISOLATION, find_postgres, not_installed, temporary_postgres
 
 SUITE_TIMEOUT_S = 3600
 # SQLAlchemy appends the driver and the server's version to the name of each test class.
@@ -128,9 +128,9 @@ def environment_for(url: str) -> dict[str, str]:
 
 
 @contextmanager
-def txndb_node(log_path: Path, version: int, nodes: int = 1) -> Iterator[str]:
-    """Run a cluster that behaves as that version of PostgreSQL, and yield a node's URL. Then copy that node's log."""
-    with temporary_cluster(nodes, behaving_as(version)) as cluster:
+def txndb_node(log_path: Path, nodes: int = 1) -> Iterator[str]:
+    """Run a cluster with PostgreSQL's isolation levels, and yield a node's URL. Then copy that node's log."""
+    with temporary_cluster(nodes, POSTGRES_ISOLATION) as cluster:
         try:
             yield cluster.nodes[0].url
         finally:
@@ -167,10 +167,10 @@ def passed_on_postgresql(workspace: Workspace, suite: Suite, version: int, *, re
     return passed
 
 
-def measure(workspace: Workspace, suite: Suite, version: int, counted: set[str], nodes: int = 1) -> str:
+def measure(workspace: Workspace, suite: Suite, counted: set[str], nodes: int = 1) -> str:
     """Run the suite on txndb, save its failures among the `counted` tests, and return its row of the table."""
     report = workspace.result_path(suite, "txndb.xml")
-    with txndb_node(workspace.result_path(suite, "node.log"), version, nodes) as url:
+    with txndb_node(workspace.result_path(suite, "node.log"), nodes) as url:
         workspace.run(suite, url, report)
     results = read_report(report)
     with workspace.result_path(suite, "failures.txt").open("w") as failures:
@@ -192,7 +192,11 @@ def measure(workspace: Workspace, suite: Suite, version: int, counted: set[str],
     "--reuse-baseline", is_flag=True, help="Use PostgreSQL's results from an earlier run in that directory."
 )
 @click.option(
-    "--postgres", "version", type=click.Choice([15, 18]), default=15, help="The version of PostgreSQL."
+    "--postgres",
+    "version",
+    type=click.Choice([15, 18]),
+    default=18,
+    help="The version of PostgreSQL to compare with.",
 )
 @click.option("--nodes", type=click.IntRange(1), default=1, help="The size of txndb's cluster.")
 def main(names: tuple[str, ...], work: Path, reuse_baseline: bool, version: int, nodes: int) -> None:
@@ -208,7 +212,7 @@ def main(names: tuple[str, ...], work: Path, reuse_baseline: bool, version: int,
         baseline = suite.baseline or suite
         if baseline.name not in counted:
             counted[baseline.name] = passed_on_postgresql(workspace, baseline, version, reuse=reuse_baseline)
-        rows.append(measure(workspace, suite, version, counted[baseline.name], nodes))
+        rows.append(measure(workspace, suite, counted[baseline.name], nodes))
     print("| Suite | Passed |", "|---|---|", *rows, sep="\n")
 
 

@@ -1,6 +1,6 @@
 """Sends the statements of PostgreSQL's regression tests to PostgreSQL and to one txndb node, and compares answers.
 
-DIRECTORY is `src/test/regress` in the source of the chosen version, as which the node then behaves. Each file runs on a
+DIRECTORY is `src/test/regress` in the source of the chosen version of PostgreSQL. Each file runs on a
 fresh copy of the common tables. Rows are compared as text, and their order counts only if the statement has ORDER BY.
 
 A statement that only txndb refuses is rolled back on PostgreSQL, so that both keep the same data. In a transaction
@@ -30,7 +30,7 @@ from psycopg import pq
 from psycopg.conninfo import make_conninfo
 
 from bench.regress_scripts import RECONNECT, SETUP, Statement, read_statements, scheduled_files
-from bench.support.postgres import behaving_as, temporary_postgres
+from bench.support.postgres import POSTGRES_ISOLATION, temporary_postgres
 from bench.support.transactions import execute
 from txndb.errors.sqlstate import SqlState
 from txndb.tools.localcluster import LocalCluster
@@ -269,7 +269,7 @@ def run_files(directory: Path, names: Sequence[str], log: TextIO, version: int) 
         execute(postgres, "ALTER ROLE CURRENT_USER SET allow_in_place_tablespaces = on")
         template = Path(home, "template")
         copy = Path(home, "copy")
-        with LocalCluster(template, 1, behaving_as(version)) as cluster:
+        with LocalCluster(template, 1, POSTGRES_ISOLATION) as cluster:
             for url in (postgres, cluster.nodes[0].url):
                 execute(url, f"CREATE DATABASE {DATABASE}")
             setup = [*read_statements(directory, SETUP), *indexes]
@@ -281,7 +281,7 @@ def run_files(directory: Path, names: Sequence[str], log: TextIO, version: int) 
             statements = [
                 statement for statement in read_statements(directory, name) if statement not in indexes
             ]
-            with LocalCluster(copy, 1, behaving_as(version)) as cluster:
+            with LocalCluster(copy, 1, POSTGRES_ISOLATION) as cluster:
                 counts = Counter(
                     compare(name, statements, postgres=postgres, txndb=cluster.nodes[0].url, log=log)
                 )
@@ -299,7 +299,7 @@ def main() -> None:
     parser.add_argument("files", nargs="*", help="names such as `join`; by default all")
     parser.add_argument("--log", type=Path, required=True, help="the file that receives the differences")
     parser.add_argument(
-        "--postgres", type=int, choices=(15, 18), default=15, help="the version of PostgreSQL"
+        "--postgres", type=int, choices=(15, 18), default=18, help="the version of PostgreSQL"
     )
     parser.add_argument("--every", type=int, default=1, metavar="N", help="run only every Nth file")
     options = parser.parse_args()

@@ -17,11 +17,11 @@ import psycopg
 
 from bench.support.delay import delayed
 from tests.support.postgres import server
-from tests.support.postgres.server import behaving_as, not_installed
+from tests.support.postgres.server import POSTGRES_ISOLATION, not_installed
 from txndb.testing.cluster import HOST
 
 __all__ = [
-    "behaving_as",
+    "POSTGRES_ISOLATION",
     "find_postgres",
     "not_installed",
     "postgresql",

@@ -60,10 +60,9 @@ def test_xml_and_crosstab_are_restored(one, other, tmp_path):
     assert rows(other, "UPDATE t SET x = x RETURNING 1") == []
 
 
-@pytest.mark.parametrize("mode", ["postgres15", "postgres18"])
-def test_users_objects_take_precedence_over_xml_and_crosstab(mode):
+def test_users_objects_take_precedence_over_xml_and_crosstab():
     async def run():
-        session = await (Database().session() if mode == "postgres15" else Database().postgres18_session())
+        session = await Database().session()
         await session.execute("CREATE DOMAIN xml AS text")
         await session.execute("CREATE TABLE t AS SELECT '<'::xml AS x")
         assert await harness.rows(session, "SELECT 'xml'::regtype::oid > 142, 142::regtype::text") == [

@@ -47,13 +47,10 @@ def test_server_speaks_protocol_3_2_and_cancels_with_its_long_key(node_url: str)
 
 
 @pytest.mark.process
-@pytest.mark.parametrize(("compatibility", "reported"), [("postgres15", None), ("postgres18", "a")])
-def test_search_path_is_reported_as_by_postgres_18(
-    node_url: str, compatibility: str, reported: str | None
-) -> None:
-    with psycopg.connect(node_url, options=f"-c txndb.compatibility={compatibility}") as conn:
+def test_search_path_is_reported_as_by_postgres_18(node_url: str) -> None:
+    with psycopg.connect(node_url) as conn:
         conn.execute("SET search_path = a")
-        assert conn.info.parameter_status("search_path") == reported
+        assert conn.info.parameter_status("search_path") == "a"
 
 
 def test_driver_recognizes_libpq_connection_parameters() -> None:

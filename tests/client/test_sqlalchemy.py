@@ -61,14 +61,12 @@ def test_rows_and_table_definitions_persist_after_the_sqlalchemy_engine_is_dispo
         "moods": ["so so"],
         "ages": postgresql.Range(1, 5),
     }
-    engine = sa.create_engine(
-        f"txndb:///{tmp_path}/bank.db?txndb.compatibility=postgres{version}", json_deserializer=json.loads
-    )
+    engine = sa.create_engine(f"txndb:///{tmp_path}/bank.db", json_deserializer=json.loads)
     Base.metadata.create_all(engine)
     run_transaction(orm.sessionmaker(engine), lambda session: session.add(Account(**values)))
     engine.dispose()
     with engine.connect().execution_options(postgresql_readonly=True) as conn:
-        assert conn.dialect.server_version_info == (version, 0)
+        assert conn.dialect.server_version_info == (18, 0)
         reflected = sa.Table("account", sa.MetaData(), autoload_with=conn)
         assert [index.name for index in reflected.indexes] == ["ix_account_balance"]
         query = reflected.select().where(reflected.c.notes.has_key("100%"))

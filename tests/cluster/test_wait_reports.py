@@ -88,7 +88,7 @@ def test_request_for_a_metadata_lock_is_told_of_its_idle_or_busy_blocker(stateme
     assert [notice.message.partition(",")[0] for notice in notices] == [f"waiting for process {pid}"]
 
 
-def test_postgres18_delays_only_the_notice_of_a_wait_between_ordinary_writers() -> None:
+def test_only_the_notice_of_a_wait_between_ordinary_writers_is_delayed() -> None:
     world = leased()
     world.at(1, POSTGRES_18)
     holder = world.connect(2)

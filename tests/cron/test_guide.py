@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.pg_cron import next_outcome
-from tests.support.postgres.server import behaving_as
+from tests.support.postgres.server import REFERENCE_VERSION
 from tests.support.sql.dumps import Client
 from txndb.sql.parse import parse
 from txndb.tools.localcluster import LocalCluster
@@ -55,8 +55,8 @@ def test_recipe_adds_and_drops_daily_partitions():
 
 
 @pytest.mark.process
-def test_dump_restores_jobs_history_and_grants(tmp_path, peer_version):
-    client = Client(peer_version)
+def test_dump_restores_jobs_history_and_grants(tmp_path):
+    client = Client(REFERENCE_VERSION)
     script = b"""CREATE EXTENSION pg_cron; GRANT USAGE ON SCHEMA cron TO PUBLIC;
         REVOKE DELETE ON cron.job_run_details FROM PUBLIC; GRANT EXECUTE ON FUNCTION cron.alter_job TO PUBLIC;
         SELECT cron.schedule('a', '0 0 29 2 *', 'SELECT 1');
@@ -66,7 +66,7 @@ def test_dump_restores_jobs_history_and_grants(tmp_path, peer_version):
         nextval('cron.runid_seq'), has_table_privilege('public', 'cron.job_run_details', 'DELETE'),
         (SELECT has_function_privilege('public', oid, 'EXECUTE') FROM pg_proc WHERE proname = 'alter_job')
         FROM cron.job"""
-    with LocalCluster(tmp_path, 1, behaving_as(peer_version)) as cluster:
+    with LocalCluster(tmp_path, 1) as cluster:
         node_url = cluster.nodes[0].url
         url = client.restored(node_url, "first", script)
         dump = client.run("pg_dump", url)

@@ -362,8 +362,7 @@ def catalog_differences():
         return [
             (
                 ", ".join(
-                    code(name.removeprefix("information_schema.").replace(".", ": "))
-                    for name in dict.fromkeys([*entry[field], *entry.get(f"{field}18", ())])
+                    code(name.removeprefix("information_schema.").replace(".", ": ")) for name in entry[field]
                 ),
                 entry["reason"],
             )

@@ -48,7 +48,7 @@ def test_long_name_of_a_search_configuration_is_not_copied() -> None:
 
 def test_long_object_type_is_refused_instead_of_being_quoted() -> None:
     async def scenario() -> None:
-        session = await Database().postgres18_session()
+        session = await Database().session()
         error = await error_of(session, "SELECT pg_get_object_address(repeat('a', 300000), '{t}', '{}')")
         assert error.code == "54000"
 

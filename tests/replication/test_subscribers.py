@@ -5,7 +5,7 @@ import pytest
 
 from tests.support.migrations import sql
 from tests.support.postgres.reference import empty_database
-from tests.support.postgres.server import REFERENCE_VERSION, behaving_as
+from tests.support.postgres.server import POSTGRES_ISOLATION, REFERENCE_VERSION
 from tests.support.sql.dumps import Client
 from tests.support.waiting import wait_until
 from txndb.tools.localcluster import LocalCluster
@@ -30,7 +30,7 @@ COPYING = "SELECT 1 FROM pg_subscription_rel WHERE srsubstate <> 'r'"
 
 @pytest.fixture(scope="module")
 def node_url(tmp_path_factory):
-    with LocalCluster(tmp_path_factory.mktemp("publisher"), 1, behaving_as(REFERENCE_VERSION)) as cluster:
+    with LocalCluster(tmp_path_factory.mktemp("publisher"), 1, POSTGRES_ISOLATION) as cluster:
         yield cluster.nodes[0].url
 
 
@@ -60,7 +60,7 @@ def test_subscriber_copies_and_follows_tables_with_generated_columns(peer_url, p
 
 def test_txndb_subscribes_with_the_newer_options(node_url, tmp_path):
     """The subscriber is a second node, because a node may connect only to the publishers that it was given."""
-    options = ["--publishers", node_url.partition("@")[2].partition("/")[0], *behaving_as(REFERENCE_VERSION)]
+    options = ["--publishers", node_url.partition("@")[2].partition("/")[0], *POSTGRES_ISOLATION]
     with LocalCluster(tmp_path, 1, options) as cluster, empty_database(node_url, "published") as publisher:
         subscriber = cluster.nodes[0].url
         sql(publisher, f"{COMMON_TABLES}; {PUBLISHED.format('stored')}")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.sql.harness import Database, outcome, run_async
+from txndb.sql.ddl import dispatch
 
 SCHEMA = """CREATE ROLE ann LOGIN; CREATE ROLE bob LOGIN; ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO PUBLIC;
     CREATE TABLE notes (id int PRIMARY KEY, author text, day int);
@@ -21,38 +22,41 @@ DEFINITIONS = [
 
 
 def play(*steps):
-    """Run steps of the form (role, SQL), and return the last outcome. The role "18" is root in the mode postgres18."""
+    """Run steps of the form (role, SQL), and return the last outcome.
+
+    The role "0.22" is root with that release's leniency, which let definitions use the values of a session.
+    """
 
     async def scenario():
         database = Database()
         result = await outcome(await database.session(), SCHEMA)
         for role, sql in steps:
             assert not result.error
-            settings = {"txndb.compatibility": "postgres18"} if role == "18" else {"enable_seqscan": "off"}
-            session = await database.kv.new_session("root" if role == "18" else role, "defaultdb", settings)
-            result = await outcome(session, sql)
-        return result, session.notices
+            user = "root" if role == "0.22" else role
+            session = await database.kv.new_session(user, "defaultdb", {"enable_seqscan": "off"})
+            with pytest.MonkeyPatch.context() as patch:
+                if role == "0.22":
+                    patch.setattr(dispatch, "check_session_values", lambda context, before: None)
+                result = await outcome(session, sql)
+        return result
 
     return run_async(scenario())
 
 
 @pytest.mark.parametrize("sql", DEFINITIONS)
-def test_new_definition_is_refused_in_postgres18_and_gets_a_warning_by_default(sql):
-    assert play(("18", sql))[0].error == "42P17"
-    result, notices = play(("root", sql))
-    assert not result.error
-    assert [notice.severity for notice in notices] == ["WARNING"]
+def test_new_definition_is_refused(sql):
+    assert play(("root", sql)).error == "42P17"
 
 
-def test_existing_definitions_can_be_rebuilt_and_inherited_in_postgres18():
-    result, _ = play(
-        *(("root", sql) for sql in DEFINITIONS),
-        ("root", "CREATE INDEX ON parts (author) WHERE author = current_user"),
+def test_existing_definitions_can_be_rebuilt_and_inherited():
+    result = play(
+        *(("0.22", sql) for sql in DEFINITIONS),
+        ("0.22", "CREATE INDEX ON parts (author) WHERE author = current_user"),
         (
-            "18",
+            "root",
             "REINDEX TABLE notes; ALTER TABLE notes ALTER day TYPE bigint; CREATE INDEX ON notes ((day + 1))",
         ),
-        ("18", "CREATE TABLE part PARTITION OF parts DEFAULT; ALTER TABLE parts DETACH PARTITION part"),
+        ("root", "CREATE TABLE part PARTITION OF parts DEFAULT; ALTER TABLE parts DETACH PARTITION part"),
     )
     assert not result.error
 
@@ -66,8 +70,8 @@ def test_existing_definitions_can_be_rebuilt_and_inherited_in_postgres18():
     ],
 )
 def test_plans_ignore_an_index_that_each_writer_computes_for_itself(index, condition):
-    result, _ = play(
-        ("root", f"CREATE INDEX ON notes {index}; CREATE POLICY own ON notes USING ({condition})"),
+    result = play(
+        ("0.22", f"CREATE INDEX ON notes {index}; CREATE POLICY own ON notes USING ({condition})"),
         ("root", "ALTER TABLE notes ENABLE ROW LEVEL SECURITY; INSERT INTO notes VALUES (1, 'bob', 7)"),
         ("ann", "INSERT INTO notes VALUES (2, 'ann', 7)"),
         ("bob", "SELECT author FROM notes WHERE day = 7"),
@@ -76,8 +80,8 @@ def test_plans_ignore_an_index_that_each_writer_computes_for_itself(index, condi
 
 
 def test_plans_do_not_prune_by_a_key_that_each_writer_computes_for_itself():
-    result, _ = play(
-        ("root", "CREATE TABLE parts (author text) PARTITION BY LIST (strpos(author, current_user))"),
+    result = play(
+        ("0.22", "CREATE TABLE parts (author text) PARTITION BY LIST (strpos(author, current_user))"),
         (
             "root",
             "CREATE TABLE own PARTITION OF parts FOR VALUES IN (1); CREATE TABLE rest PARTITION OF parts DEFAULT",
@@ -90,14 +94,14 @@ def test_plans_do_not_prune_by_a_key_that_each_writer_computes_for_itself():
 
 def test_input_is_tested_against_a_domain_for_the_calling_role():
     query = "SELECT pg_input_is_valid('ann', 'myself'), pg_input_is_valid('bob', 'myself')"
-    result, _ = play(
+    result = play(
         ("root", "CREATE DOMAIN myself AS text CHECK (VALUE = current_user)"), ("ann", query), ("bob", query)
     )
     assert result.rows == [["f", "t"]]
 
 
 def test_foreign_key_action_computes_a_default_for_the_calling_session():
-    result, _ = play(
+    result = play(
         (
             "root",
             "CREATE TABLE people (name text PRIMARY KEY); INSERT INTO people VALUES ('ann'), ('bob'), ('x'), ('y')",

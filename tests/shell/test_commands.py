@@ -24,7 +24,6 @@ from txndb.shell.display import Display
 from txndb.shell.names import INTERNAL_TABLES, UNLISTED_FUNCTIONS
 from txndb.shell.prompt import _history
 from txndb.shell.runner import Failed, Quit, Runner
-from txndb.sql.types.postgres_versions import POSTGRES_15
 
 Run = Callable[[str | bytes], tuple[str, str]]
 SCHEMA = """CREATE TABLE people (id INT PRIMARY KEY, name TEXT); COMMENT ON COLUMN people.name IS 'in full';
@@ -34,8 +33,8 @@ CREATE TABLE parts (kit INT, num INT, in_kit INT, in_no INT, PRIMARY KEY (kit, n
 
 
 @pytest.fixture(scope="module")
-def database(request: pytest.FixtureRequest) -> Iterator[Connection]:
-    with connect(autocommit=True, compatibility=getattr(request, "param", "postgres15")) as conn:
+def database() -> Iterator[Connection]:
+    with connect(autocommit=True) as conn:
         conn.execute(SCHEMA)
         yield conn
 
@@ -112,14 +111,12 @@ def test_script_error_reports_its_file_and_line(run: Run, script: str | bytes, e
     assert run(script)[1].startswith(expected_error)
 
 
-@pytest.mark.parametrize("database", ["postgres15", "postgres18"], indirect=True)
 def test_backslash_d_commands_and_help_print_the_expected_sections(run: Run) -> None:
     output, _ = run('\\dn\n\\du\n\\pset format aligned\n\\d+ people\n\\d "Pets"\n\\d+ names\nhelp')
     wanted = ("public,", "Superuser", "in full", "Referenced by", "Foreign-key", "View definition", "\\watch")
     assert [text for text in wanted if text not in output] == []
 
 
-@pytest.mark.parametrize("database", ["postgres15", "postgres18"], indirect=True)
 def test_backslash_commands_list_privileges_and_row_security_policies(run: Run) -> None:
     output, _ = run(
         "BEGIN; CREATE ROLE staff; CREATE USER ann IN ROLE staff; CREATE TABLE g (k int);"
@@ -222,9 +219,7 @@ def test_completion_knows_the_tables_and_functions_that_the_catalog_does_not_lis
     database: Connection,
 ) -> None:
     virtual = LeaseWorld().node(1).sql.services.virtual
-    assert INTERNAL_TABLES.split() == sorted(
-        table.name for table in virtual.tables(POSTGRES_15, internal=True)
-    )
+    assert INTERNAL_TABLES.split() == sorted(table.name for table in virtual.tables(internal=True))
     listed = {name for (name,) in database.execute("SELECT proname FROM pg_proc")}
     assert {function.name for function in virtual.functions()} - listed <= set(UNLISTED_FUNCTIONS.split())
 
@@ -459,7 +454,7 @@ def test_listings_show_sizes_and_settings(run: Run) -> None:
         assert re.search(r",Size.*,\d+ (bytes|kB)", run(command)[0], re.DOTALL), command
     changed, _ = run("SET work_mem = '5MB';\n\\dconfig")
     assert "work_mem,5MB" in changed and "lock_timeout" not in changed
-    assert "txndb.compatibility,postgres15" in run("\\dconfig txndb.comp*")[0]
+    assert "txndb.compatibility,none" in run("\\dconfig txndb.comp*")[0]
     assert 'DateStyle,"ISO, MDY",string,user' in run("\\dconfig+ datest*")[0]
 
 

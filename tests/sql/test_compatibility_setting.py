@@ -3,13 +3,19 @@
 import pytest
 
 import txndb
-from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
+from tests.support.sql.harness import Database, error_of, rows, run_async
+from txndb.errors import SqlError
+from txndb.releases.versions import Since
 from txndb.server.config import parse_settings
+from txndb.sql.startup import open_maintenance_session
 
-SHOW = """SELECT current_setting('default_transaction_isolation'), current_setting('txndb.reader_yield_after'),
+SHOW = """SELECT current_setting('txndb.compatibility'), current_setting('default_transaction_isolation'),
+    current_setting('txndb.reader_yield_after'), current_setting('txndb.ordered_sequences'),
     current_setting('server_version_num'), split_part(version(), ' ', 2)"""
-POSTGRES_15 = [("serializable", "0", "150000", "15.0")]
-POSTGRES_18 = [("read committed", "100ms", "180000", "18.0")]
+FOR_ALL = ("100ms", "on", "180000", "18.0")
+STORED = "SELECT setconfig FROM pg_db_role_setting"
+NONE = [("none", "serializable", *FOR_ALL)]
+POSTGRES_18 = [("postgres18", "read committed", *FOR_ALL)]
 
 
 @pytest.mark.parametrize("owner", ["DATABASE defaultdb", "ROLE root", "ROLE root IN DATABASE defaultdb"])
@@ -18,13 +24,13 @@ def test_stored_setting_applies_to_later_logins_unless_their_options_override_it
         database = Database()
         earlier = await database.session()
         await rows(earlier, f"ALTER {owner} SET txndb.compatibility = postgres18")
-        assert await rows(earlier, SHOW) == POSTGRES_15
+        assert await rows(earlier, SHOW) == NONE
         later = await database.session()
         await rows(later, "DISCARD ALL")
         assert await rows(later, SHOW) == POSTGRES_18
         assert later.parameters["server_version"].startswith("18.0 (txndb ")
-        opted_out = await database.kv.new_session("root", "defaultdb", {"txndb.compatibility": "postgres15"})
-        assert await rows(opted_out, SHOW) == POSTGRES_15
+        opted_out = await database.kv.new_session("root", "defaultdb", {"txndb.compatibility": "none"})
+        assert await rows(opted_out, SHOW) == NONE
 
     run_async(scenario())
 
@@ -34,7 +40,7 @@ def test_explicit_setting_overrides_it_even_if_that_is_less_specific():
         database = Database()
         database.services.settings |= parse_settings(["default_transaction_isolation=serializable"])
         await rows(await database.session(), "ALTER ROLE root SET txndb.compatibility = postgres18")
-        assert await rows(await database.session(), SHOW) == [("serializable", "100ms", "180000", "18.0")]
+        assert await rows(await database.session(), SHOW) == [("postgres18", "serializable", *FOR_ALL)]
 
     run_async(scenario())
 
@@ -64,51 +70,60 @@ def test_driver_takes_the_setting_as_an_argument():
             connection.execute("SELECT interval 'infinity'").fetchall()
 
 
-def test_node_with_the_setting_gives_its_first_databases_the_versions_of_that_mode():
+@pytest.mark.parametrize("value", ["none", "postgres15"])
+def test_stored_value_keeps_a_database_serializable_on_a_node_with_postgres18(value):
     async def scenario():
         database = Database()
         database.services.settings |= parse_settings(["txndb.compatibility=postgres18"])
-        assert await rows(await database.session(), "SHOW txndb.stemmer_version") == [("18",)]
+        await rows(await database.session(), f"ALTER DATABASE defaultdb SET txndb.compatibility = {value}")
+        session = await database.session()
+        assert await rows(session, SHOW) == NONE
+        assert await rows(session, STORED) == [([f"txndb.compatibility={value}"],)]
+
+    run_async(scenario())
+
+
+def test_none_is_stored_as_postgres15_while_a_node_may_not_know_it():
+    async def scenario():
+        session = await Database(version=Since.COMPATIBILITY_NONE - 1).session()
+        await rows(session, "ALTER ROLE root SET txndb.compatibility = 'NONE'")
+        assert await rows(session, STORED) == [(["txndb.compatibility=postgres15"],)]
+
+    run_async(scenario())
+
+
+def test_maintenance_sessions_are_always_serializable():
+    async def scenario():
+        database = Database()
+        root = await database.session()
+        await rows(root, "ALTER ROLE root SET txndb.compatibility = postgres18")
+        await rows(root, "ALTER ROLE root SET default_transaction_isolation = 'read committed'")
+        assert await rows(await open_maintenance_session(database.services, "test"), SHOW) == NONE
+
+    run_async(scenario())
+
+
+@pytest.mark.parametrize("name", ["server_version", "server_version_num"])
+def test_no_session_can_claim_another_version(name):
+    async def scenario():
+        database = Database()
+        session = await database.session()
+        for sql in (f"SET {name} = 150000", f"ALTER ROLE root SET {name} = 150000"):
+            assert (await error_of(session, sql)).code == "55P02"
+        with pytest.raises(SqlError, match="cannot be changed"):
+            await database.kv.new_session("root", "defaultdb", {name: "150000"})
 
     run_async(scenario())
 
 
 def test_released_behavior_stays_where_programs_may_rely_on_it():
     async def scenario():
-        database = Database()
-        older = await database.session()
-        await rows(older, "SET shop.region = east")
-        await rows(older, "RESET shop.region")
-        assert await rows(older, "SELECT current_setting('shop.region', true)") == [(None,)]
-        newer = await database.postgres18_session()
+        session = await Database().session()
         body = "DECLARE c CURSOR FOR SELECT 1; BEGIN OPEN c; RETURN c; END"
-        await rows(newer, f"CREATE FUNCTION f() RETURNS refcursor LANGUAGE plpgsql AS '{body}'")
-        assert await rows(newer, "SELECT f(), f()") == [("c", "<unnamed portal 1>")]
-        assert await rows(newer, "SELECT 1 + N'1 ', coalesce(N'1 ', 2), abs(N'-1 '), 1 IN (N'1 ', N'2')") == [
-            (2, 1, 1, True)
-        ]
-
-    run_async(scenario())
-
-
-@pytest.mark.parametrize(
-    ("options", "code"),
-    [("INHERIT FALSE, SET FALSE", "42501"), ("INHERIT FALSE", None), ("INHERIT TRUE, SET FALSE", None)],
-)
-def test_older_mode_lets_a_member_use_its_groups_admin_option_only_as_its_grant_allows(options, code):
-    async def scenario():
-        database = Database()
-        root = await database.session()
-        for sql in (
-            "CREATE ROLE admins",
-            "CREATE ROLE owners ADMIN admins",
-            "CREATE USER kim NOINHERIT",
-            f"GRANT admins TO kim WITH {options}",
-            "ALTER ROLE kim INHERIT",
-        ):
-            await rows(root, sql)
-        kim = await database.session(user="kim")
-        for sql in ("GRANT owners TO kim", "REVOKE owners FROM admins"):
-            assert ((await outcome(kim, sql)).error or None) == code
+        await rows(session, f"CREATE FUNCTION f() RETURNS refcursor LANGUAGE plpgsql AS '{body}'")
+        assert await rows(session, "SELECT f(), f()") == [("c", "<unnamed portal 1>")]
+        assert await rows(
+            session, "SELECT 1 + N'1 ', coalesce(N'1 ', 2), abs(N'-1 '), 1 IN (N'1 ', N'2')"
+        ) == [(2, 1, 1, True)]
 
     run_async(scenario())

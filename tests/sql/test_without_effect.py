@@ -20,10 +20,9 @@ from txndb.sql.catalog.without_effect import declarations
 from txndb.sql.parse.actions.context import NodeBuilder
 from txndb.sql.parse.actions.index import ACTIONS
 from txndb.sql.parse.ast.queries import Node
-from txndb.sql.session.configuration.settings import AUTHORIZATION, ROLE
+from txndb.sql.session.configuration.settings import AUTHORIZATION, COMPATIBILITY, ROLE
 from txndb.sql.system import catalog_functions, system_schemas
 from txndb.sql.system.relations import no_rows
-from txndb.sql.types.postgres_versions import COMPATIBILITY, POSTGRES_18
 
 ROOT = Path(__file__).parents[2]
 SQL = ROOT / "txndb/sql"
@@ -197,7 +196,7 @@ def test_every_setting_is_used_or_declared_as_ignored() -> None:
 def test_settings_relations_and_functions_declared_as_ignored_exist() -> None:
     known = {
         "settings": list(SETTINGS),
-        "relations": [table.name for table in system_schemas().tables(POSTGRES_18)],
+        "relations": [table.name for table in system_schemas().tables()],
         "functions": [function.name for function in catalog_functions()],
     }
     assert [
@@ -206,13 +205,13 @@ def test_settings_relations_and_functions_declared_as_ignored_exist() -> None:
 
 
 def test_every_empty_system_relation_is_declared_or_describes_an_unsupported_feature() -> None:
-    tables = system_schemas().tables(POSTGRES_18)
+    tables = system_schemas().tables()
     empty = {table.name for table in tables if table.rows is no_rows and not table.stored_rows}
     known = [*declared("relations"), *UNSUPPORTED]
     assert empty - {name for pattern in known for name in fnmatch.filter(empty, pattern)} == set()
     for one in declarations()["catalog"].values():
         if "empty" in one["instead"]:
-            names = [table.name for table in system_schemas().tables(POSTGRES_18)]
+            names = [table.name for table in system_schemas().tables()]
             assert {name for pattern in one["relations"] for name in fnmatch.filter(names, pattern)} <= empty
 
 

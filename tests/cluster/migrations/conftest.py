@@ -14,7 +14,7 @@ SCHEMA = (
 
 @pytest.fixture
 def world():
-    """Three nodes in the mode postgres18, with the tables `t` and `u`, and a child table of `t`."""
+    """Three nodes with PostgreSQL's isolation levels, with the tables `t` and `u`, and a child table of `t`."""
     made = leased(tables=("t", "u"))
     made.at(1, *SCHEMA, POSTGRES_18)
     yield made

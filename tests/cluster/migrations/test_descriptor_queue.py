@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.cluster.clients import OK, POSTGRES_15, WAITS, Client
+from tests.support.cluster.clients import OK, WAITS, Client
 
 REFERENCE = "ALTER TABLE u SET TABLESPACE txndb_reference"
 
@@ -74,7 +74,7 @@ def test_savepoint_releases_locks_after_a_temporary_table(world):
 
 def test_newcomers_queue_behind_the_scan_of_a_migration(world):
     present = Client(world, 2, "BEGIN", "UPDATE t SET v = 0 WHERE k = 1")
-    newcomer = Client(world, 3, POSTGRES_15)  # In that mode, the migration takes no metadata lock on `t`.
+    newcomer = Client(world, 3)
     migration = Client(world, 1, "BEGIN ISOLATION LEVEL READ COMMITTED", "ALTER TABLE u ADD w int")
     assert migration.send("UPDATE u SET w = (SELECT sum(v) FROM t)", "COMMIT", within_s=2) == WAITS
     assert newcomer.send("BEGIN", "UPDATE t SET v = 0 WHERE k = 2") == WAITS

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.cluster.clients import OK, POSTGRES_15, WAITS, Client
+from tests.support.cluster.clients import OK, WAITS, Client
 
 WRITE = "UPDATE t SET v = v + 1 WHERE k = 1"
 OTHER_WRITE = "UPDATE t SET v = v + 1 WHERE k = 2"
@@ -106,15 +106,6 @@ def test_backfill_waits_for_the_writers_of_its_source_before_it_shuts_out_any(wo
     assert migration.send("UPDATE t SET w = (SELECT sum(v) FROM u)", "COMMIT") == WAITS
     writer.do(WRITE, "COMMIT")
     assert migration.outcome() == OK
-
-
-def test_migration_in_the_mode_postgres15_locks_only_the_row_that_it_finds_by_key(world):
-    writer = Client(world, 2, POSTGRES_15)
-    migration = Client(world, 1, "BEGIN ISOLATION LEVEL READ COMMITTED")
-    migration.do(ADD_COLUMN, "UPDATE t SET w = 1 WHERE k = 3")
-    writer.do(WRITE, "BEGIN", OTHER_WRITE, "COMMIT")
-    migration.do("COMMIT")
-    assert migration.do("SELECT sum(v), sum(w) FROM t") == [(62, 1)]
 
 
 def test_index_build_lets_children_be_inserted(world):

@@ -121,7 +121,7 @@ class Tester:
     async def _cost(self, call: Call, length: int) -> Cost:
         pairs = zip(call.types, call.shapes, strict=True)
         values = [_large_value(shape[1], length) if shape else small_value(type_) for type_, shape in pairs]
-        session = await self._database.postgres18_session()
+        session = await self._database.session()
         try:
             prepared = await session.prepare("", call.sql, [type_.oid for type_ in call.types])
         except TxndbError as error:  # The types do not fit, as where a function needs an enum.

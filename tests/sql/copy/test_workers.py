@@ -102,7 +102,7 @@ async def with_and_without(ours, pool, work):
 
 async def compare_loads(pool, seed, count):
     random = Random(seed)
-    ours = Ours(await Database().postgres18_session())
+    ours = Ours(await Database().session())
     await set_up(ours, "SET TimeZone = 'Asia/Tokyo'")
     outcomes = []
     for _ in range(count):

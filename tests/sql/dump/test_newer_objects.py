@@ -1,16 +1,15 @@
-"""The objects of PostgreSQL 16 to 18 in psql 18, in dumps of both versions, and in backups."""
+"""The objects of PostgreSQL 16 to 18 in psql 18, in dumps and in backups."""
 
 import pytest
 
 from tests.support.migrations import sql
-from tests.support.postgres.server import OLDEST_PEER_VERSION, REFERENCE_VERSION, behaving_as
+from tests.support.postgres.server import REFERENCE_VERSION
 from tests.support.sql.dumps import SCRIPTS, Client, rows
 from txndb.tools.localcluster import LocalCluster
 
 pytestmark = [pytest.mark.process, pytest.mark.live_postgres]
 
 CLIENT = Client(REFERENCE_VERSION)
-WITHOUT_SETTING = "?options=-ctxndb.compatibility%3Dpostgres15"
 SAME_OUTPUT = """d+ lines, d+ letters, d+ parcels, d+ prices, d+ offers, d+ visits, d+ visits_1, d+ words,
     d lines_pkey, d+ scratch, d+ readings, d+ published, d tickets, d z_place, dD+ code, dO+, dp lines, dp prices,
     dp offers, ddp, drg, dRp+, dX, dx, df+ z_double, dn+, dP, dt, di, dv, dm, ds, dE, dd, db, dy, des, dew, deu, det,
@@ -23,7 +22,7 @@ STATISTICS = """SELECT attname, null_frac, n_distinct, most_common_vals::text, m
 
 @pytest.fixture(scope="module")
 def node_url(tmp_path_factory):
-    with LocalCluster(tmp_path_factory.mktemp("newer"), 1, behaving_as(REFERENCE_VERSION)) as cluster:
+    with LocalCluster(tmp_path_factory.mktemp("newer"), 1) as cluster:
         yield cluster.nodes[0].url
 
 
@@ -49,14 +48,11 @@ def test_psql_describes_objects_as_on_postgres(ours, theirs):
     assert "List of databases" in backslash_commands(ours, NO_ERROR)
 
 
-def test_dump_of_postgres_18_loads_without_the_setting(ours, theirs):
-    url = CLIENT.restored(ours, "loaded_as_15", b"")
-    dump = CLIENT.run("pg_dump", theirs, "--statistics")
-    _, messages = CLIENT.outputs("psql", url + WITHOUT_SETTING, "-X", given=dump)
-    assert all("VIRTUAL has no effect" in line for line in messages.splitlines())
+def test_dump_of_postgres_18_loads(ours, theirs):
+    url = CLIENT.restored(ours, "loaded", CLIENT.run("pg_dump", theirs, "--statistics"))
     for table in ("lines", "letters", "offers", "document_items", "document_parts", "shouted_words"):
         query = f"SELECT r::text FROM {table} r ORDER BY 1"
-        assert sql(url + WITHOUT_SETTING, query) == sql(theirs, query)
+        assert sql(url, query) == sql(theirs, query)
 
 
 def test_statistics_are_dumped_and_restored_in_both_directions(node_url, theirs):
@@ -88,31 +84,14 @@ def test_pg_dumpall_keeps_memberships_and_the_locales_of_databases(ours, theirs,
     statements = newer_statements(theirs)
     assert "GRANT crew TO deputy WITH INHERIT FALSE GRANTED BY root;" in statements
     assert newer_statements(ours) == statements
-    with LocalCluster(tmp_path, 1, behaving_as(REFERENCE_VERSION)) as cluster:
+    with LocalCluster(tmp_path, 1) as cluster:
         CLIENT.run("psql", cluster.nodes[0].url, "-X", given="\n".join(statements).encode())
         assert newer_statements(cluster.nodes[0].url) == statements
 
 
-def test_dump_without_the_setting_warns_of_what_it_loses(ours):
-    older = Client(OLDEST_PEER_VERSION)
-    _, messages = older.outputs("pg_dump", ours + WITHOUT_SETTING)
-    for lost in (
-        "keys WITHOUT OVERLAPS",
-        "virtual generated columns",
-        "collations",
-        "NOT VALID",
-        "pg_dump 18",
-    ):
-        assert lost in messages
-    assert "INHERIT or SET" in older.outputs("pg_dumpall", ours + WITHOUT_SETTING, "--roles-only")[1]
-    older.run(
-        "pg_dump", CLIENT.restored(ours, "ordinary", b"CREATE TABLE t (a int NOT NULL)") + WITHOUT_SETTING
-    )
-
-
 def test_objects_survive_backup_and_restore(ours, tmp_path):
     sql(ours, f"BACKUP INTO '{tmp_path}/backup'")
-    with LocalCluster(tmp_path / "nodes", 1, behaving_as(REFERENCE_VERSION)) as cluster:
+    with LocalCluster(tmp_path / "nodes", 1) as cluster:
         url = cluster.nodes[0].url
         sql(url, "CREATE TABLE shifts_the_ids (); DROP TABLE shifts_the_ids")
         sql(url, f"RESTORE FROM '{tmp_path}/backup'")

@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.postgres.server import behaving_as
+from tests.support.breadth import only_in_gate
+from tests.support.postgres.server import REFERENCE_VERSION
 from tests.support.sql.dumps import SCRIPT, SCRIPTS, Client, definitions, restored, rows, run
 from txndb.tools.localcluster import LocalCluster
 
@@ -22,41 +23,31 @@ def txndb_url(tmp_path: Path) -> Iterator[str]:
         yield cluster.nodes[0].url
 
 
-@pytest.fixture
-def node_url(tmp_path: Path, peer_version: int) -> Iterator[str]:
-    """The URL of a node that behaves as the version of PostgreSQL whose programs the test runs."""
-    with LocalCluster(tmp_path, 1, behaving_as(peer_version)) as cluster:
-        yield cluster.nodes[0].url
-
-
 @pytest.mark.process
-def test_dump_round_trips_between_txndb_and_postgres(
-    model_url: str, node_url: str, peer_version: int
-) -> None:
-    client = Client(peer_version)
-    first = client.restored(node_url, "first", SCRIPTS[peer_version])
+def test_dump_round_trips_between_txndb_and_postgres(postgres_url: str, txndb_url: str) -> None:
+    first = restored(txndb_url, "first", SCRIPTS[REFERENCE_VERSION])
     expected = rows(first)
-    model = client.definitions(client.restored(model_url, "dump_model", SCRIPTS[peer_version]))
+    model = definitions(restored(postgres_url, "dump_model", SCRIPTS[REFERENCE_VERSION]))
     here = first
     for form in ("plain", "custom"):  # The second round dumps the database that the first round restored.
-        there = client.restored(model_url, f"dump_{form}", client.run("pg_dump", here, f"--format={form}"))
-        assert client.definitions(there) == model
+        there = restored(postgres_url, f"dump_{form}", run("pg_dump", here, f"--format={form}"))
+        assert definitions(there) == model
         assert rows(there) == expected
-        here = client.restored(node_url, form, client.run("pg_dump", there, f"--format={form}"))
+        here = restored(txndb_url, form, run("pg_dump", there, f"--format={form}"))
         assert rows(here) == expected
     # --clean drops the indexes of partitions one by one, which PostgreSQL rejects too.
     for url in (first, here):
-        client.run("psql", url, "-Xqc", "DROP TABLE alarms, readings" + ", visits" * (peer_version >= 18))
+        run("psql", url, "-Xqc", "DROP TABLE alarms, readings, visits")
     expected = rows(first)
-    client.run(
+    run(
         "pg_restore",
         here,
         "--clean",
         "--single-transaction",
-        given=client.run("pg_dump", first, "--format=custom"),
+        given=run("pg_dump", first, "--format=custom"),
     )
     assert rows(here) == expected
-    client.run(
+    run(
         "psql",
         here,
         "-Xc",
@@ -66,19 +57,16 @@ def test_dump_round_trips_between_txndb_and_postgres(
 
 @pytest.mark.breadth(reason="The gate makes a round trip with a dump of the main kinds of objects.")
 @pytest.mark.process
-def test_pg_dump_and_pg_restore_work_with_parallel_jobs(
-    node_url: str, peer_version: int, tmp_path: Path
-) -> None:
-    client = Client(peer_version)
+def test_pg_dump_and_pg_restore_work_with_parallel_jobs(txndb_url: str, tmp_path: Path) -> None:
     script = b"""CREATE TABLE p (id serial PRIMARY KEY); CREATE TABLE c (p int REFERENCES p); CREATE INDEX ON c (p);
         INSERT INTO p SELECT FROM generate_series(1, 50); INSERT INTO c TABLE p"""
-    source, copy = client.restored(node_url, "source", script), client.restored(node_url, "copy", b"")
+    source, copy = restored(txndb_url, "source", script), restored(txndb_url, "copy", b"")
     folder = str(tmp_path / "dump")
-    client.run("pg_dump", source, "--format=directory", "--jobs=3", "--file", folder)
-    client.run("pg_restore", copy, "--jobs=3", folder)
-    assert (rows(copy), client.definitions(copy)) == (rows(source), client.definitions(source))
-    client.run("psql", copy, "-Xqc", "TRUNCATE p, c")
-    client.run("pg_restore", copy, "--data-only", "--disable-triggers", "--table=c", folder)
+    run("pg_dump", source, "--format=directory", "--jobs=3", "--file", folder)
+    run("pg_restore", copy, "--jobs=3", folder)
+    assert (rows(copy), definitions(copy)) == (rows(source), definitions(source))
+    run("psql", copy, "-Xqc", "TRUNCATE p, c")
+    run("pg_restore", copy, "--data-only", "--disable-triggers", "--table=c", folder)
     assert rows(copy)["public.c"] == rows(source)["public.c"]
 
 
@@ -155,15 +143,14 @@ def test_large_objects_round_trip_and_a_template_copy_dumps_alike(postgres_url: 
 
 @pytest.mark.breadth(reason="The gate makes a round trip with a dump of the main kinds of objects.")
 @pytest.mark.process
-def test_what_is_restored_from_the_history_has_the_same_dump(node_url: str, peer_version: int) -> None:
-    client = Client(peer_version)
-    url = client.restored(node_url, "lost", SCRIPTS[peer_version])
-    expected = client.definitions(url), rows(url)
+def test_what_is_restored_from_the_history_has_the_same_dump(txndb_url: str) -> None:
+    url = restored(txndb_url, "lost", SCRIPTS[REFERENCE_VERSION])
+    expected = definitions(url), rows(url)
     undo = b"""SELECT restore_statement FROM txndb_internal.dropped_objects
         WHERE coalesce(table_name, 'alarms') = 'alarms' ORDER BY dropped_at DESC LIMIT 1 \\gexec"""
-    for where, mistake in ((url, b"DROP TABLE alarms;"), (node_url, b"DROP DATABASE lost;")):
-        client.run("psql", where, "-Xq", "-vON_ERROR_STOP=1", given=mistake + undo)
-        assert (client.definitions(url), rows(url)) == expected
+    for where, mistake in ((url, b"DROP TABLE alarms;"), (txndb_url, b"DROP DATABASE lost;")):
+        run("psql", where, "-Xq", "-vON_ERROR_STOP=1", given=mistake + undo)
+        assert (definitions(url), rows(url)) == expected
 
 
 XML_AND_CROSSTAB = """
@@ -180,12 +167,33 @@ CREATE VIEW pivoted AS SELECT * FROM crosstab('SELECT 1, 2, 3', 'VALUES (2)') AS
 
 @pytest.mark.breadth(reason="The gate makes a round trip with a dump of the main kinds of objects.")
 @pytest.mark.process
-def test_xml_and_crosstab_round_trip(model_url: str, node_url: str, peer_version: int) -> None:
-    client = Client(peer_version)
-    model = client.restored(model_url, "xml_model", XML_AND_CROSSTAB)
-    first = client.restored(node_url, "first", XML_AND_CROSSTAB)
-    there = client.restored(model_url, "xml_there", client.run("pg_dump", first))
-    here = client.restored(node_url, "here", client.run("pg_dump", there))
-    assert client.definitions(there) == client.definitions(model)
+def test_xml_and_crosstab_round_trip(postgres_url: str, txndb_url: str) -> None:
+    model = restored(postgres_url, "xml_model", XML_AND_CROSSTAB)
+    first = restored(txndb_url, "first", XML_AND_CROSSTAB)
+    there = restored(postgres_url, "xml_there", run("pg_dump", first))
+    here = restored(txndb_url, "here", run("pg_dump", there))
+    assert definitions(there) == definitions(model)
     query = "SELECT * FROM resumes, resume_texts, pivoted"
-    assert client.run("psql", here, "-Xc", query) == client.run("psql", model, "-Xc", query)
+    assert run("psql", here, "-Xc", query) == run("psql", model, "-Xc", query)
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(
+    "version", only_in_gate([15], [15, 16, 17], reason="The gate loads the oldest dump.")
+)
+def test_dump_of_an_older_postgres_restores(start_model, txndb_url: str, version: int) -> None:
+    client = Client(version)
+    source = client.restored(start_model(version), "dump_older", b"")
+    client.outputs(
+        "psql", source, "-X", given=SCRIPT
+    )  # A server that was built without ICU refuses a few objects.
+    _, messages = client.outputs(
+        "psql", txndb_url, "-X", given=client.run("pg_dumpall", source, "--roles-only")
+    )
+    assert all("already exists" in line for line in messages.splitlines())
+    expected = rows(client.restored(source, "dump_older_copy", client.run("pg_dump", source)))
+    for form in ("plain", "custom"):
+        assert (
+            rows(client.restored(txndb_url, form, client.run("pg_dump", source, f"--format={form}")))
+            == expected
+        )

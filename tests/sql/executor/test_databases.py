@@ -160,19 +160,17 @@ def test_role_that_takes_the_name_of_a_built_in_template_puts_nothing_into_other
     run_async(run())
 
 
-def test_empty_template_passes_on_its_locale_and_privileges_only_with_the_setting() -> None:
+def test_empty_template_passes_on_its_locale_and_privileges() -> None:
     async def run() -> None:
         db = Database()
         session = await db.session()
         await session.execute("CREATE DATABASE empty LOCALE_PROVIDER icu ICU_LOCALE 'en'")
         for name in ("empty", "template1"):
             await (await db.session(name)).execute("GRANT CREATE ON SCHEMA public TO PUBLIC")
-        await session.execute("CREATE DATABASE as_released TEMPLATE empty")
-        await (await db.postgres18_session()).execute("CREATE DATABASE as_postgres TEMPLATE empty")
+        await session.execute("CREATE DATABASE copied TEMPLATE empty")
         await session.execute("CREATE DATABASE by_default")
         query = "SELECT 'a' < 'B', has_schema_privilege('public', 'public', 'CREATE')"
-        assert await rows(await db.session("as_released"), query) == [(False, False)]
-        assert await rows(await db.session("as_postgres"), query) == [(True, True)]
+        assert await rows(await db.session("copied"), query) == [(True, True)]
         assert await rows(await db.session("by_default"), query) == [(False, True)]
 
     run_async(run())

@@ -78,7 +78,7 @@ def test_first_execution_makes_as_many_calls_with_ten_times_the_partitions(style
         return {text: min(some) for text, some in counts.items()}
 
     async def run():
-        session = await Database().postgres18_session()
+        session = await Database().session()
         await run_script(session, SCHEMA)
         await add_days(session, range(4), style=style)
         await rows(session, "INSERT INTO orders VALUES (0, 0)")

@@ -10,11 +10,11 @@ COMMENT = "SELECT obj_description('public'::regnamespace, 'pg_namespace')"
 def test_multirange_and_statistics_need_usage_on_the_range_and_the_schema() -> None:
     async def run() -> None:
         database = Database()
-        root = await database.postgres18_session()
+        root = await database.session()
         setup = """CREATE USER guest; CREATE TYPE span AS RANGE (subtype = int); REVOKE USAGE ON TYPE span FROM PUBLIC;
             CREATE SCHEMA s; CREATE TABLE s.t (k int); GRANT MAINTAIN ON s.t TO guest"""
         assert not (await outcome(root, setup)).error
-        guest = await database.postgres18_session("guest")
+        guest = await database.session(user="guest")
         for expected in ("42501", ""):
             for sql in (
                 "CREATE TEMP TABLE one (s span_multirange)",

@@ -1,13 +1,11 @@
-"""The system catalog differs from those of live PostgreSQL 15 and 18 only as `catalog_differences.toml` says."""
+"""The system catalog differs from those of live PostgreSQL 18 only as `catalog_differences.toml` says."""
 
 import fnmatch
 
 import psycopg
 import pytest
 
-from tests.support.postgres.plugin import PEER_VERSIONS
 from tests.support.postgres.reference import empty_database
-from tests.support.postgres.server import behaving_as
 from tests.support.sql.catalog_comparison import (
     added_rows,
     differences,
@@ -23,22 +21,17 @@ from txndb.tools.localcluster import LocalCluster
 pytestmark = pytest.mark.process
 
 
-@pytest.fixture(scope="module", params=PEER_VERSIONS)
-def peer_version(request):
-    return request.param
-
-
 @pytest.fixture(scope="module")
-def node_url(tmp_path_factory, peer_version):
-    with LocalCluster(tmp_path_factory.mktemp("compared"), 1, behaving_as(peer_version)) as cluster:
+def node_url(tmp_path_factory):
+    with LocalCluster(tmp_path_factory.mktemp("compared"), 1) as cluster:
         yield cluster.nodes[0].url
 
 
 @pytest.fixture
-def connections(model_url, node_url):
+def connections(postgres_url, node_url):
     """Connections to an empty database of PostgreSQL, and to one of txndb."""
     with (
-        empty_database(model_url, "walked") as their_url,
+        empty_database(postgres_url, "walked") as their_url,
         empty_database(node_url, "walked") as our_url,
         psycopg.connect(their_url, autocommit=True) as theirs,
         psycopg.connect(our_url, autocommit=True) as ours,
@@ -53,20 +46,20 @@ def check_documented(names, patterns):
 
 
 @pytest.mark.breadth(reason="It checks the manual's list of differences, which must be right in a release.")
-def test_every_difference_in_the_rows_of_user_objects_is_documented(model_url, node_url, peer_version):
-    references = referenced_catalogs(model_url)
-    with empty_database(model_url, "compared") as theirs, empty_database(node_url, "compared") as ours:
-        examples = differences(*(added_rows(url, references, peer_version) for url in (theirs, ours)))
-    known = known_row_differences(peer_version)
+def test_every_difference_in_the_rows_of_user_objects_is_documented(postgres_url, node_url):
+    references = referenced_catalogs(postgres_url)
+    with empty_database(postgres_url, "compared") as theirs, empty_database(node_url, "compared") as ours:
+        examples = differences(*(added_rows(url, references) for url in (theirs, ours)))
+    known = known_row_differences()
     assert {name: (len(rows), rows) for name, rows in examples.items() if len(rows) != known.get(name)} == {}
     assert known.keys() == examples.keys()
 
 
-def test_every_difference_in_the_rows_of_built_in_objects_is_documented(connections, peer_version):
-    check_documented(differing_built_in_rows(*connections), known_patterns("built_in_rows", peer_version))
+def test_every_difference_in_the_rows_of_built_in_objects_is_documented(connections):
+    check_documented(differing_built_in_rows(*connections), known_patterns("built_in_rows"))
 
 
 @pytest.mark.breadth(reason="It checks the manual's list of differences, which must be right in a release.")
-def test_every_missing_function_operator_and_cast_is_documented(connections, model_url, peer_version):
-    missing = missing_built_ins(*connections, referenced_catalogs(model_url))
-    check_documented(missing.difference(REFUSED), known_patterns("built_ins", peer_version))
+def test_every_missing_function_operator_and_cast_is_documented(connections, postgres_url):
+    missing = missing_built_ins(*connections, referenced_catalogs(postgres_url))
+    check_documented(missing.difference(REFUSED), known_patterns("built_ins"))

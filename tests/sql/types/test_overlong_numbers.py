@@ -213,7 +213,7 @@ async def is_internal_error(session, sql):
 )
 def test_an_overlong_number_causes_no_internal_error(places, number):
     async def run():
-        session = await Database().postgres18_session()
+        session = await Database().session()
         assert (await outcome(session, SCHEMA)).message == ""
         return [
             template.strip()

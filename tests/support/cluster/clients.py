@@ -6,7 +6,6 @@ from txndb.sim.clients import SimConnection
 WAITS = "waits"
 OK = "ok"
 TIMEOUT_US = 300_000_000
-POSTGRES_15 = "ALTER ROLE root SET txndb.compatibility = postgres15"
 POSTGRES_18 = "ALTER ROLE root SET txndb.compatibility = postgres18"
 
 

@@ -28,7 +28,7 @@ PEER_VERSIONS = only_in_gate(
 MARKERS_BY_FIXTURE = {
     "postgres_url": "live_postgres",
     "peer_url": "live_postgres",
-    "model_url": "live_postgres",
+    "start_model": "live_postgres",
     "postgres_mode": "recorded",
 }
 
@@ -82,12 +82,6 @@ def start_model() -> Iterator[Callable[[int], str]]:
 def postgres_url(start_model: Callable[[int], str]) -> str:
     """The URL of a temporary PostgreSQL 18 server."""
     return start_model(REFERENCE_VERSION)
-
-
-@pytest.fixture
-def model_url(start_model: Callable[[int], str], peer_version: int) -> str:
-    """The URL of a PostgreSQL server to compare with. The test runs once for each version."""
-    return start_model(peer_version)
 
 
 @pytest.fixture(scope="session")

@@ -23,15 +23,12 @@ OLDEST_PEER_VERSION = 15
 DEBIAN_DIRECTORY = Path("/usr/lib/postgresql")
 START_ATTEMPTS_MAX = 5
 BOUND_S = 60
+POSTGRES_ISOLATION = ("--set", "txndb.compatibility=postgres18")
+"""The options with which a txndb node has PostgreSQL's isolation levels."""
 
 
 def not_installed(version: int) -> str:
     return f"PostgreSQL {version} was not found through TXNDB_POSTGRES_{version}, pg_config or PATH"
-
-
-def behaving_as(version: int) -> tuple[str, str]:
-    """Return the options with which a txndb node behaves as a version of PostgreSQL."""
-    return "--set", f"txndb.compatibility=postgres{version}"
 
 
 def _output_of(*command: str | Path) -> str:

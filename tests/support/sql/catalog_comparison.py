@@ -12,7 +12,8 @@ from pathlib import Path
 
 import psycopg
 
-from tests.support.sql.dumps import SCRIPTS, Client
+from tests.support.postgres.server import REFERENCE_VERSION
+from tests.support.sql.dumps import SCRIPTS, run
 
 KNOWN = tomllib.loads(Path(__file__).with_name("catalog_differences.toml").read_text("utf-8"))
 RELATIONS = """SELECT c.oid::regclass::text FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
@@ -105,18 +106,18 @@ class Reader:
         return OID_IN_NAME.sub("N", value)
 
 
-def added_rows(url, references, version):
+def added_rows(url, references):
     """Run the script in an empty database, and return the new rows of each system relation."""
     prerequisites = re.compile(
         rb"^(?:CREATE EXTENSION|CREATE SCHEMA added|DO .* CREATE ROLE).*\n", re.MULTILINE
     )
-    script = SCRIPTS[version]
-    Client(version).run("psql", url, "-X", given=b"".join(prerequisites.findall(script)))
+    script = SCRIPTS[REFERENCE_VERSION]
+    run("psql", url, "-X", given=b"".join(prerequisites.findall(script)))
     with psycopg.connect(url, autocommit=True, options="-c timezone=UTC") as conn:
         reader = Reader(conn, references)
         relations = [name for (name,) in conn.execute(RELATIONS) if not OF_THE_MOMENT.match(name)]
         before = {relation: reader.read(relation)[1] for relation in relations}
-        Client(version).run("psql", url, "-X", given=prerequisites.sub(b"", script))
+        run("psql", url, "-X", given=prerequisites.sub(b"", script))
         added = {}
         for relation in relations:
             types, rows = reader.read(relation)
@@ -146,19 +147,13 @@ def differences(expected, actual):
     return examples
 
 
-def known_row_differences(version):
+def known_row_differences():
     """Return the number of differing rows for each documented difference."""
-    counts = {}
-    for entry in KNOWN["relations"]:
-        counts |= entry.get("rows", {}) | entry.get(f"rows{version}", {})
-    return {name: count for name, count in counts.items() if count}
+    return {name: count for entry in KNOWN["relations"] for name, count in entry["rows"].items()}
 
 
-def known_patterns(kind, version):
-    entries = [
-        entry for entry in KNOWN[kind] if entry.get("since", 0) <= version <= entry.get("until", version)
-    ]
-    return [pattern for entry in entries for pattern in entry["patterns"]]
+def known_patterns(kind):
+    return [pattern for entry in KNOWN[kind] for pattern in entry["patterns"]]
 
 
 BUILT_IN_ROWS = {

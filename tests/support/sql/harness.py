@@ -65,7 +65,7 @@ class Database:
         return await self.kv.new_session(user, database)
 
     async def postgres18_session(self, user: str = "root") -> Session:
-        """Return a new session that behaves as PostgreSQL 18."""
+        """Return a new session with PostgreSQL's isolation levels."""
         await self.start()
         return await self.kv.new_session(user, "defaultdb", {"txndb.compatibility": "postgres18"})
 

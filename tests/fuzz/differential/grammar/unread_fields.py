@@ -197,7 +197,7 @@ async def _succeeds(session: Session, script: list[str], reads: set[Field]) -> b
 
 async def find_unread_fields(examples: Iterable[Example]) -> list[Unread]:
     """Return the unread fields of all statements that txndb accepts, including those that have an excuse."""
-    session = await Database().postgres18_session()
+    session = await Database().session()
     await outcome(
         session, "CREATE SCHEMA drawn; SET search_path = drawn, public; CREATE EXTENSION btree_gist"
     )
