@@ -18,6 +18,7 @@ pytest_plugins = [
     "tests.support.skips",  # pytest must load a plugin before another one imports it.
     "tests.support.client.fixtures",
     "tests.support.durations",
+    "tests.support.frozen",
     "tests.support.postgres.plugin",
     "tests.support.sql.aging",
     "tests.support.sql.colocating",

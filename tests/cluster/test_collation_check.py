@@ -2,32 +2,49 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager, nullcontext
+from unittest import mock
+
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.sql.other_icu import change_finnish_keys
-from txndb.cluster.collations import CollationReport
+from txndb.cluster.collations import CollationMonitor, CollationReport
 from txndb.errors import TxndbError
-from txndb.releases.versions import Since
+from txndb.sql.catalog import key_versions
 from txndb.sql.collation_check import SAMPLE_WAIT_S, CollationCheck
 
-OLD_VERSION = Since.COLLATION_FINGERPRINTS - 1
+
+@contextmanager
+def without_fingerprints():
+    """Build indexes as releases before 0.10 did. They cannot be frozen, because their keys depend on the library."""
+    with (
+        mock.patch.object(key_versions, "local_fingerprint", return_value=""),
+        mock.patch.object(CollationMonitor, "on_time"),
+        mock.patch.object(CollationMonitor, "before_session"),
+    ):
+        yield
 
 
-def world_with_index(version: int, row_count: int = 1) -> LeaseWorld:
-    world = LeaseWorld(binary_version=version)
-    world.at(
-        1,
-        'CREATE TABLE t (k int PRIMARY KEY, s text COLLATE "fi-x-icu" UNIQUE)',
-        f"INSERT INTO t SELECT i, 1000 + i FROM generate_series(1, {row_count}) i",
-    )
+def world_with_index(*statements: str, is_old: bool = False, row_count: int = 1) -> LeaseWorld:
+    with without_fingerprints() if is_old else nullcontext():
+        world = LeaseWorld()
+        world.at(
+            1,
+            'CREATE TABLE t (k int PRIMARY KEY, s text COLLATE "fi-x-icu" UNIQUE)',
+            f"INSERT INTO t SELECT i, 1000 + i FROM generate_series(1, {row_count}) i",
+            *statements,
+        )
+        assert any(fingerprints(world)) != is_old
     return world
 
 
-def restart_all(world: LeaseWorld, version: int) -> None:
-    for number in (1, 2, 3):
-        world.hosts[number - 1].binary_version = version
-        world.restart(number)
+def restart_all(world: LeaseWorld) -> None:
+    for host in world.hosts:
+        host.kill()
+    for host in world.hosts:
+        host.start()
+    world._until(lambda: all(host.ready for host in world.hosts))
 
 
 def assert_insert_is_refused(world: LeaseWorld, text: str, code: str) -> None:
@@ -44,11 +61,11 @@ def fingerprints(world: LeaseWorld) -> list[str]:
     ]
 
 
-@pytest.mark.parametrize("version", [OLD_VERSION, Since.COLLATION_FINGERPRINTS])
-def test_collation_mismatch_is_reported_until_the_database_is_reindexed(monkeypatch, version):
-    world = world_with_index(version)
+@pytest.mark.parametrize("is_old", [True, False])
+def test_collation_mismatch_is_reported_until_the_database_is_reindexed(monkeypatch, is_old):
+    world = world_with_index(is_old=is_old)
     change_finnish_keys(monkeypatch)
-    restart_all(world, version)
+    restart_all(world)
     assert_insert_is_refused(world, "1001", "55000")
     assert world.at(3, "SELECT k FROM t WHERE s = '1001'") == [(1,)]
     world.wait(8)
@@ -63,24 +80,21 @@ def test_collation_mismatch_is_reported_until_the_database_is_reindexed(monkeypa
 
 
 def test_index_without_a_recorded_collation_version_is_scanned_for_outdated_keys(monkeypatch):
-    world = world_with_index(OLD_VERSION, row_count=600)
+    world = world_with_index(is_old=True, row_count=600)
     change_finnish_keys(monkeypatch, only="1300")
-    restart_all(world, Since.COLLATION_FINGERPRINTS)
+    restart_all(world)
     world.wait(15)
     assert_insert_is_refused(world, "1300", "55000")
 
 
 def test_valid_old_indexes_get_collation_fingerprints_after_the_upgrade():
-    world = world_with_index(OLD_VERSION)
-    world.at(
-        1,
+    world = world_with_index(
         "INSERT INTO t VALUES (2, NULL), (3, 'Ä')",
         "CREATE UNIQUE INDEX ON t (lower(s) DESC) INCLUDE (s) WHERE k > 1",
         "CREATE INDEX ON t ((s::char(9)), (ARRAY[s])) WITH (bucket_count = 2)",
+        is_old=True,
     )
-    world.wait(5)
-    assert not any(fingerprints(world))
-    restart_all(world, Since.COLLATION_FINGERPRINTS)
+    restart_all(world)
     world.wait(20)
     assert all(fingerprints(world))
     assert not world.node(1).health.warnings()
@@ -90,7 +104,7 @@ def test_node_whose_icu_mismatches_an_index_is_unhealthy_if_a_peer_has_the_match
     async def report(_):
         return CollationReport("ICU 1.0", outdated_count=0)
 
-    world = world_with_index(Since.COLLATION_FINGERPRINTS)
+    world = world_with_index()
     world.node(1).member_calls.answer("collations", bool, report)  # Simulated nodes share one library.
     change_finnish_keys(monkeypatch)
     world.restart(2)
@@ -100,8 +114,7 @@ def test_node_whose_icu_mismatches_an_index_is_unhealthy_if_a_peer_has_the_match
 
 
 def test_collation_checks_of_unreadable_indexes_share_one_timeout():
-    world = world_with_index(OLD_VERSION)
-    world.at(1, "CREATE INDEX ON t (s, k)", "CREATE INDEX ON t (k, s)", "TABLE t")
+    world = world_with_index("CREATE INDEX ON t (s, k)", "CREATE INDEX ON t (k, s)", is_old=True)
     sql = world.node(1).sql
     check = CollationCheck(sql.services, print)
     check.observe(sql.leases.current_catalog())

@@ -1,14 +1,16 @@
 """The transactions of healthy nodes keep their locks when a leader fails (rules Y1 to Y4). Node 1 leads at first."""
 
+from unittest import mock
+
 import pytest
 
 from tests.support.cluster.clients import OK, POSTGRES_18, WAITS, Client
-from tests.support.cluster.lease_world import TABLES_RANGE, dispose_worlds, leased
+from tests.support.cluster.lease_world import TABLES_RANGE, LeaseWorld, dispose_worlds, leased
+from txndb.cluster import node as cluster_node
 from txndb.ranges import api
 from txndb.ranges.lock_epochs import FIRST_EPOCHS, NO_EPOCHS, make_token
 from txndb.ranges.lockitems import RUN_MIN
 from txndb.ranges.locks import LockTable
-from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.txn.locks import reporting
 
 FREE_ROWS = "SELECT k FROM t WHERE k <= 4 ORDER BY k FOR UPDATE SKIP LOCKED"
@@ -155,11 +157,13 @@ def test_recall_finds_an_attempt_by_an_earlier_id(world):
 
 
 def test_ranges_leave_epoch_zero_after_an_upgrade():
-    world = leased(binary_version=Since.LOCK_RECLAIM - 1)
-    for host in world.hosts:
-        assert {slot.replica.state.lock_epochs for slot in world.node(3).store.slots.values()} == {NO_EPOCHS}
-        host.binary_version = BINARY_VERSION
-        world.restart(host.machine)
+    with mock.patch.object(
+        cluster_node, "FIRST_EPOCHS", NO_EPOCHS
+    ):  # Clusters from before version 18 began so.
+        world = LeaseWorld(started=1)
+    assert NO_EPOCHS in {slot.replica.state.lock_epochs for slot in world.node(1).store.slots.values()}
+    world.join(2)
+    world.join(3)
     world.wait(15)
     assert all(slot.replica.state.lock_epochs.current for slot in world.node(3).store.slots.values())
     dispose_worlds()

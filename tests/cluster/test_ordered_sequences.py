@@ -7,7 +7,6 @@ import pytest
 from tests.support.cluster.ordered_sequences import NEXT, OrderedWorld
 from txndb.cluster.wire.messages import SequenceRequest, SequenceResponse
 from txndb.errors import TxndbError
-from txndb.releases.versions import BINARY_VERSION, Since
 
 UNORDERED = "SET txndb.ordered_sequences = off"
 
@@ -165,17 +164,6 @@ def test_copied_counter_has_no_source_and_repeats_no_value(copy):
     world.at(1, *copy)
     assert world.execute(world.connect(1, "copied"), NEXT)[0][0] > 2
     assert world.requests(1) == 0
-
-
-def test_order_begins_with_the_cluster_version():
-    world = OrderedWorld(binary_version=Since.ORDERED_SEQUENCES - 1)
-    assert world.draw(1, 2, 3) == [65, 129, 2]
-    for node in (1, 2, 3):
-        assert world.requests(node) == 0
-        world.hosts[node - 1].binary_version = BINARY_VERSION
-        world.restart(node)
-    world._until(lambda: all(world.node(node).version_in_use == BINARY_VERSION for node in (1, 2, 3)))
-    assert world.draw(3, 2, 1) == [193, 194, 195]
 
 
 def test_call_does_not_use_a_response_that_was_requested_before_it_began():

@@ -1,17 +1,18 @@
-"""Stored definitions and stems follow the options of their database, whatever the mode of a session is."""
+"""Stored values and stems follow the options of their database, while statements and views do not."""
 
 import pytest
 
 from tests.support.sql.harness import Database, error_of, rows, run_async
-from txndb.releases.versions import Since
 from txndb.sql.catalog.oids import oid_of
 
 VERSIONS = "SELECT current_setting('txndb.function_version'), current_setting('txndb.stemmer_version')"
 
 
-async def session_of(database, major, name="defaultdb"):
-    await database.start()
-    return await database.kv.new_session("root", name, {"txndb.compatibility": f"postgres{major}"})
+async def session_in(version):
+    """Return a session in a database with this FUNCTION_VERSION and STEMMER_VERSION."""
+    session = await Database().session()
+    await rows(session, f"ALTER DATABASE defaultdb FUNCTION_VERSION {version} STEMMER_VERSION {version}")
+    return session
 
 
 @pytest.mark.parametrize("version", [15, 18])
@@ -23,18 +24,14 @@ async def session_of(database, major, name="defaultdb"):
         ("jsonb", '"10:00:00Z"', "v @? '$ ? (@.datetime() == @.datetime())'"),
     ],
 )
-def test_definitions_follow_the_database_and_queries_follow_the_session(
-    version, type_name, value, is_revised
-):
+def test_stored_values_follow_the_database_and_queries_do_not(version, type_name, value, is_revised):
     async def scenario():
-        database = Database()
-        sessions = {major: await session_of(database, major) for major in (15, 18)}
+        session = await session_in(version)
         stored = version == 18
         for sql in (
-            f"ALTER DATABASE defaultdb FUNCTION_VERSION {version}",
             f"CREATE FUNCTION f(v {type_name}) RETURNS bool LANGUAGE plpgsql AS $$BEGIN RETURN {is_revised}; END$$",
             f"CREATE FUNCTION fixed(v {type_name}) RETURNS bool IMMUTABLE LANGUAGE sql AS 'SELECT f(v)'",
-            f"CREATE TABLE t (k int, v {type_name} DEFAULT '{value}' CHECK (f(v) = {stored}))",
+            f"CREATE TABLE t (k int, v {type_name} DEFAULT '{value}' CHECK (f(v)))",
             f"CREATE TABLE p (LIKE t INCLUDING DEFAULTS) PARTITION BY LIST (({is_revised}))",
             f"CREATE TABLE p1 PARTITION OF p FOR VALUES IN ({stored})",
             "INSERT INTO t VALUES (1)",
@@ -43,41 +40,37 @@ def test_definitions_follow_the_database_and_queries_follow_the_session(
             f"CREATE INDEX ON t (k) WHERE {is_revised}",
             f"CREATE VIEW w AS SELECT {is_revised} FROM t",
             f"CREATE MATERIALIZED VIEW m AS SELECT {is_revised} FROM t",
+            f"INSERT INTO t VALUES (1), (2) ON CONFLICT (({is_revised}), k) DO NOTHING",
+            "INSERT INTO p VALUES (1), (2)",
+            "SET enable_seqscan = off",
         ):
-            await rows(sessions[15 if stored else 18], sql)
-        for major, session in sessions.items():
-            await rows(
-                session, f"INSERT INTO t VALUES (1), ({major}) ON CONFLICT (({is_revised}), k) DO NOTHING"
-            )
-            await rows(session, "INSERT INTO p VALUES (1)")
-        for major, session in sessions.items():
-            await rows(session, "SET enable_seqscan = off")
-            assert (
-                await rows(session, "SELECT g, fixed(v), f(v) FROM t") == [(stored, stored, major == 18)] * 3
-            )
-            assert await rows(session, "TABLE w UNION TABLE m") == [(stored,)]
-            for table, count in (("t", 3), ("p", 2)):
-                query = f"SELECT k FROM {table} WHERE k > 0 AND"
-                assert len(await rows(session, f"{query} ({is_revised}) = {major == 18}")) == count
-                assert len(await rows(session, f"{query} {is_revised}")) == count * (major == 18)
+            await rows(session, sql)
+        assert await rows(session, "SELECT g, fixed(v), f(v) FROM t") == [(stored, stored, True)] * 2
+        assert await rows(session, "TABLE w UNION TABLE m") == [(True,)]
+        for table in ("t", "p"):
+            query = f"SELECT k FROM {table} WHERE k > 0 AND"
+            assert len(await rows(session, f"{query} ({is_revised}) = true")) == 2
+            assert len(await rows(session, f"{query} {is_revised}")) == 2
+        assert await rows(session, "INSPECT DATABASE") == []
 
     run_async(scenario())
 
 
-def test_views_and_indexes_of_an_older_database_keep_their_values_in_the_newer_mode():
+def test_view_of_an_older_database_gives_what_its_query_gives():
     async def scenario():
-        session = await session_of(Database(), 18)
+        session = await session_in(15)
         await rows(session, "SET timezone = 'Asia/Shanghai'")
-        for query, stored, direct in (
-            ("""SELECT count(*) FROM jsonb_path_query('"10:00:00Z"', '$.datetime()', '{}', true)""", 0, 1),
-            ("""SELECT count(*) FROM json_table('"10:00:00Z"', '$.datetime()' COLUMNS (a text)) j""", 0, 1),
-            ("""SELECT count(json_value('"infinity"', '$' RETURNING interval))""", 0, 1),
-            ("SELECT pg_input_is_valid('infinity', 'interval')", False, True),
-            ("SELECT extract(hour FROM timestamptz '2026-01-01 12:00Z' AT TIME ZONE 'CST')", 6, 20),
-            ("SELECT extract(hour FROM '2026-01-01 01:00 CST'::text::timestamptz)", 15, 1),
+        for query, value in (
+            ("""SELECT count(*) FROM jsonb_path_query('"10:00:00Z"', '$.datetime()', '{}', true)""", 1),
+            ("""SELECT count(*) FROM json_table('"10:00:00Z"', '$.datetime()' COLUMNS (a text)) j""", 1),
+            ("""SELECT count(json_value('"infinity"', '$' RETURNING interval))""", 1),
+            ("SELECT pg_input_is_valid('infinity', 'interval')", True),
+            ("SELECT extract(hour FROM timestamptz '2026-01-01 12:00Z' AT TIME ZONE 'CST')", 20),
+            ("SELECT extract(hour FROM '2026-01-01 01:00 CST'::text::timestamptz)", 1),
+            ("SELECT extract(day FROM '3'::text::interval day)", 0),
         ):
             await rows(session, f"CREATE VIEW v AS {query}")
-            assert await rows(session, f"SELECT (TABLE v), ({query})") == [(stored, direct)], query
+            assert await rows(session, f"SELECT (TABLE v), ({query})") == [(value, value)], query
             await rows(session, "DROP VIEW v")
 
     run_async(scenario())
@@ -91,9 +84,9 @@ def test_views_and_indexes_of_an_older_database_keep_their_values_in_the_newer_m
         ("at - since", "1 day"),
     ],
 )
-def test_index_on_a_call_that_both_modes_compute_alike_serves_both(expression, value):
+def test_index_on_a_call_that_both_versions_compute_alike_serves_queries(expression, value):
     async def scenario():
-        session = await session_of(Database(), 18)
+        session = await session_in(15)
         await rows(session, "CREATE TABLE t (at timestamptz, since timestamptz, doc jsonb)")
         await rows(session, f"CREATE INDEX shared ON t (({expression}))")
         session.env.scans.clear()
@@ -105,76 +98,46 @@ def test_index_on_a_call_that_both_modes_compute_alike_serves_both(expression, v
     run_async(scenario())
 
 
-def test_versions_follow_the_creator_the_template_and_the_mode_of_a_database_without_tables():
+def test_versions_follow_the_template_and_change_only_without_tables():
     async def scenario():
         database = Database()
-        older = await session_of(database, 15)
-        await rows(await session_of(database, 18), "CREATE DATABASE a")
+        older = await database.session()
+        await rows(older, "CREATE DATABASE a")
         await rows(older, "CREATE DATABASE b TEMPLATE a FUNCTION_VERSION 15")
-        assert await rows(await session_of(database, 15, "a"), VERSIONS) == [("18", "18")]
-        assert await rows(await session_of(database, 15, "b"), VERSIONS) == [("15", "18")]
+        assert await rows(await database.session("a"), VERSIONS) == [("18", "18")]
+        assert await rows(await database.session("b"), VERSIONS) == [("15", "18")]
         stem = "SELECT to_tsvector('english', 'added')::text"
-        assert await rows(older, stem) == [("'ad':1",)]
-        await rows(older, "ALTER DATABASE defaultdb SET txndb.compatibility = postgres18")
-        assert await rows(older, "SHOW txndb.stemmer_version") == [("18",)]
         assert await rows(older, stem) == [("'add':1",)]
+        await rows(older, "ALTER DATABASE defaultdb STEMMER_VERSION 15")
+        assert await rows(older, stem) == [("'ad':1",)]
         await rows(older, "CREATE TABLE t (body text, words tsvector)")
-        await rows(older, "ALTER DATABASE defaultdb SET txndb.compatibility = postgres15")
         trigger = "tsvector_update_trigger(words, 'pg_catalog.english', body)"
         await rows(older, f"CREATE TRIGGER g BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION {trigger}")
-        assert await rows(older, "INSERT INTO t VALUES ('added') RETURNING words::text") == [("'add':1",)]
-        assert (await error_of(older, "ALTER DATABASE defaultdb STEMMER_VERSION 15")).code == "55000"
+        assert await rows(older, "INSERT INTO t VALUES ('added') RETURNING words::text") == [("'ad':1",)]
+        assert (await error_of(older, "ALTER DATABASE defaultdb STEMMER_VERSION 18")).code == "55000"
         dump = await database.kv.new_session("root", "defaultdb", {"application_name": "pg_dump"})
-        assert len(dump.notices) == 1  # It warns that the stems are not those of its mode.
+        assert len(dump.notices) == 1  # It warns that the stems are not those of a new database.
         assert (await error_of(older, "CREATE DATABASE c STEMMER_VERSION 16")).code == "22023"
 
     run_async(scenario())
 
 
-def test_revisions_wait_for_the_cluster_version():
-    async def scenario():
-        database = Database(version=Since.REVISED_FUNCTIONS - 1)
-        session = await session_of(database, 18)
-        await rows(session, "CREATE DATABASE a")
-        assert await rows(session, "SELECT 10.0 ^ -18 > 0") == [(False,)]
-        refused = {
-            "SELECT 'infinity'::interval": "0A000",
-            "SELECT interval 'infinity' day": "0A000",
-            "SELECT v::interval[] FROM (VALUES ('{infinity}')) t (v)": "0A000",
-            """SELECT json_value('"infinity"', '$' RETURNING interval)""": "0A000",
-            "SELECT timestamp 'infinity' - '2020-01-01'": "22008",
-            "CREATE DATABASE b STEMMER_VERSION 18": "0A000",
-            "CREATE VIEW v AS SELECT 'estonian'::regconfig": "0A000",
-            "CREATE TEXT SEARCH CONFIGURATION c (COPY = estonian)": "0A000",
-            "CREATE TEXT SEARCH DICTIONARY d (TEMPLATE = snowball, LANGUAGE = estonian)": "0A000",
-        }
-        assert {sql: (await error_of(session, sql)).code for sql in refused} == refused
-        await database.upgrade(Since.REVISED_FUNCTIONS)
-        assert await rows(session, "SELECT 10.0 ^ -18 > 0") == [(True,)]
-        for sql in refused:
-            await rows(session, sql)
-        assert await rows(await session_of(database, 18, "a"), VERSIONS) == [("15", "15")]
-
-    run_async(scenario())
-
-
-def test_estonian_is_built_in_and_yields_to_a_users_configuration():
+def test_estonian_is_built_in_beside_a_users_configuration():
     pytest.importorskip("Stemmer")
 
     async def scenario():
-        session = await session_of(Database(), 15)
+        session = await session_in(15)
         query = "SELECT to_tsvector('estonian', 'raamatutele')::text"
         assert await rows(session, query) == [("'raama':1",)]
-        await rows(session, "DROP TEXT SEARCH CONFIGURATION IF EXISTS estonian")
         await rows(session, "CREATE TEXT SEARCH CONFIGURATION estonian (COPY = simple)")
-        assert await rows(session, query) == [("'raamatutele':1",)]
+        assert await rows(session, query.replace("'estonian", "'public.estonian")) == [("'raamatutele':1",)]
 
     run_async(scenario())
 
 
 def test_immutable_function_of_an_older_database_reads_input_as_before():
     async def scenario():
-        session = await session_of(Database(), 18)
+        session = await session_in(15)
         for expression, stored in (
             ("'0x10'::float8", None),
             ("pg_size_bytes('1 B')", None),
@@ -206,11 +169,9 @@ def test_an_immutable_routine_resolves_names_as_its_database_does(own_object, ex
     """The index was filled with the user's object, which a newer built-in of the same name must not replace."""
 
     async def scenario():
-        database = Database()
-        session = await session_of(database, 18)
+        session = await session_in(15)
         body = f"SELECT {expression}" if language == "sql" else f"BEGIN RETURN {expression}; END"
         for sql in (
-            "ALTER DATABASE defaultdb FUNCTION_VERSION 15",
             f"CREATE {own_object}",
             f"CREATE FUNCTION login_of(t text) RETURNS text IMMUTABLE LANGUAGE {language} AS $${body}$$",
             "CREATE TABLE users (name text)",

@@ -31,6 +31,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import NodeId
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
+from txndb.upgrades.service import Upgrades
 
 CHECK_EVERY_S: Final = 1.0
 SILENCE_US: Final = 4_000_000
@@ -46,11 +47,15 @@ _RESOLVED_MESSAGES: Final = {
     "clock": "this node's clock is within the cluster's clock error bound",
     "collations": "all indexes match the collations of this node",
     "icu": "no node is known to have a different ICU library",
+    "old results": "no generated column or partition key keeps the results of an earlier release",
+    "corrections": "all indexes, checks and routines are corrected",
 }
 _OF_PEERS: Final = ("disks", "slow peers", "members", "quorum", "replicas")
 _WARNINGS: Final = {
     "collations": "indexes were built with the collations of another ICU library, and need REINDEX",
     "icu": "the nodes have different ICU libraries, so their collations differ",
+    "old results": "generated columns or partition keys may keep wrong results of an earlier release. See /status",
+    "corrections": "indexes, checks or routines are not corrected yet. See /status",
 }
 
 
@@ -63,10 +68,16 @@ class Health:
     """Monitors the cluster from one node."""
 
     def __init__(
-        self, node: NodeRole, clock_keeper: ClockKeeper, store_pool: StorePool, collations: CollationMonitor
+        self,
+        node: NodeRole,
+        clock_keeper: ClockKeeper,
+        store_pool: StorePool,
+        collations: CollationMonitor,
+        upgrades: Upgrades,
     ) -> None:
         self._store_pool = store_pool
         self._collations = collations
+        self._upgrades = upgrades
         self._node = node
         self._clock_keeper = clock_keeper
         self._silent_since_us = clock_keeper.watch.silent_since_us
@@ -208,7 +219,7 @@ class Health:
         own = [loop_watch.PROBLEM] if self._node.loop_watch.is_slow else []
         if not self._node.store.capacity.has_room:
             own.append("the disk is full, so only reads and the removal of data work")
-        return own + [_WARNINGS[name] for name in self._collations.troubles()]
+        return own + [_WARNINGS[name] for name in self._collations.troubles() | self._upgrades.troubles()]
 
     def _has_lost_catalog(self) -> bool:
         return next(iter(self.ranges().without_quorum), TABLES) < TABLES
@@ -241,7 +252,7 @@ class Health:
 
     def _troubles(self) -> dict[str, str]:
         node = self._node
-        troubles = self._collations.troubles()
+        troubles = self._collations.troubles() | self._upgrades.troubles()
         if disk_problem := node.store.disk.problem():
             troubles["disk"] = disk_problem
         elif node.store.disk.is_slow:

@@ -153,7 +153,9 @@ class Node:
         self.background_tasks = BackgroundTasks(self, self.placement, self.clock_keeper)
         self._purge = Purge(self, self.member_calls, self.background_tasks.garbage)
         self.split_queue = self.background_tasks.split_queue
-        self.health = Health(self, self.clock_keeper, self.placement.store_pool, self.sql.collations)
+        self.health = Health(
+            self, self.clock_keeper, self.placement.store_pool, self.sql.collations, self.sql.upgrades
+        )
         self._store: Store | None = None
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._attempt_counter = 0

@@ -44,9 +44,7 @@ from txndb.sql.backup.archive import Location
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp
 from txndb.sql.catalog.buckets import bucket_starts
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows, descriptor_key
-from txndb.sql.compat import migrate_definitions
-from txndb.sql.ddl.compat import load_resolved
+from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows, descriptor_key, load_catalog
 from txndb.sql.ddl.index_data.garbage import RETIRED_BYTES_MIN, collect_garbage, count_garbage
 from txndb.sql.executor.scans import scan_spec
 from txndb.sql.executor.sequences.sweeper import SWEEP_EVERY_US, BlockSweeper
@@ -72,6 +70,8 @@ from txndb.sql.types.postgres_versions import NEWEST_VERSIONS
 from txndb.txn.api import Lock, ProgramCompiler, ReadView, Txn
 from txndb.txn.run import run
 from txndb.txn.tracing import Span
+from txndb.upgrades.correction_job import correct_all
+from txndb.upgrades.service import Upgrades
 
 RANDOM_BITS = 53
 GARBAGE_CHUNKS_MAX = 200
@@ -135,7 +135,9 @@ class SqlNode:
         self.services.virtual.register(BucketLeases(node, placement.store_pool).table())
         self.contention = ClusterContention(node, self.services.statements)
         self.services.virtual.register(self.contention.table())
-        self.adopter = JobAdopter(self.services, time.monotonic_us)
+        self.upgrades = Upgrades(self.services, time.monotonic_us, lambda: node.store.leads_first_range())
+        self.services.old_formats = self.upgrades
+        self.adopter = JobAdopter(self.services, time.monotonic_us, correct_all)
         self.notifier = Notifier(node, self.services.notifications)
         self.tracer = Tracer(node)
         self.services.statements.log = node.env.event
@@ -159,7 +161,8 @@ class SqlNode:
         return await read_slot_protections(self._node, self.leases.current_catalog())
 
     async def _load_catalog(self, view: ReadView, version: int, known: Catalog | None) -> Catalog:
-        catalog = await load_resolved(self.services.virtual, view, version, known)
+        catalog = await self.upgrades.resolve(await load_catalog(view, version, known), known)
+        self.upgrades.on_catalog(catalog)
         self.collations.on_catalog(catalog)
         return catalog
 
@@ -208,6 +211,7 @@ class SqlNode:
         """Open a session. Raises 28000 for an unknown role, 3D000 for an unknown database."""
         session = await open_session(self.services, user, database, options)
         try:
+            await self.upgrades.before_session(session.context.info)
             await self.collations.before_session()
         except BaseException:
             await session.close()
@@ -316,8 +320,7 @@ class SqlNode:
     async def collect_garbage(self) -> None:
         """Delete the data of dropped tables. The leader of range 1 calls this periodically.
 
-        It also migrates stored definitions, splits hash-sharded indexes at their buckets, and drops the temporary
-        objects of removed nodes.
+        It also splits hash-sharded indexes at their buckets, and drops the temporary objects of removed nodes.
         """
         if self._collecting or not self._started:  # A new cluster may have no catalog yet.
             return
@@ -326,7 +329,6 @@ class SqlNode:
             chunks_max = GARBAGE_CHUNKS_MAX + await count_garbage(self._node)
             work = partial(collect_garbage, self._node, chunks_max, self.on_emptied, self.takes_much_space)
             await self.services.scheduler.in_background(work)
-            await migrate_definitions(self.services, self._node.env.event)
             await self._split_buckets()
             await self._sweep_removed_nodes()
         except (RetryError, UnavailableError, DiskFullError) as error:
@@ -414,4 +416,5 @@ class SqlNode:
             self.columnar.on_time()
             self.adopter.on_time()
             self.collations.on_time()
+            self.upgrades.on_time()
             self.replication.on_time()

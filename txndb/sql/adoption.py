@@ -48,12 +48,16 @@ adopt it.
 ADOPTED_MAX: Final = 8
 """The most jobs that a node runs besides subscriptions and the jobs of its clients' sessions."""
 
+Work = Callable[[SqlServices, Claim], Awaitable[None]]
+
 
 class JobAdopter:
     """Runs on each node to take over abandoned jobs and to start scheduled ones."""
 
-    def __init__(self, services: SqlServices, monotonic_us: Callable[[], int]) -> None:
+    def __init__(self, services: SqlServices, monotonic_us: Callable[[], int], upgrade: Work) -> None:
+        """`upgrade` does the work of a job of that type, which belongs to a higher layer."""
         self._services = services
+        self._upgrade = upgrade
         self._monotonic_us = monotonic_us
         self._next_poll_us = 0
         self._busy_poll_us = services.kv.limits.job_claim_us // 5
@@ -181,7 +185,7 @@ class JobAdopter:
         adopt the job, so that it fails instead of waiting forever.
         """
         services = self._services
-        if record.type is JobType.SCHEMA_CHANGE or record.owner.node == services.host.node:
+        if record.type not in (JobType.BACKUP, JobType.RESTORE) or record.owner.node == services.host.node:
             return True
         if record.modified_us + UNREACHABLE_US <= services.wall_us():
             return True
@@ -226,12 +230,12 @@ class JobAdopter:
         session = await open_job_session(services, claim.id, record.owner)
         session.backend_status.query = record.description
         try:
-            await session.guard.run(bridged(_resume(session, claim)))
+            await session.guard.run(bridged(_resume(session, claim, self._upgrade)))
         finally:
             await session.close()
 
 
-async def _resume(session: Session, claim: Claim) -> None:
+async def _resume(session: Session, claim: Claim, upgrade: Work) -> None:
     async def work() -> None:
         jobs = session.services.jobs
         match claim.record.type:
@@ -248,6 +252,8 @@ async def _resume(session: Session, claim: Claim) -> None:
                 await concurrent_index.build_indexes(
                     session, claim, details, session.services.kv.limits.lock_wait_us
                 )
+            case JobType.UPGRADE:
+                await upgrade(session.services, claim)
 
     async with attending(session, claim):
         await run_claimed(session, claim, work, is_adopted=True)

@@ -21,12 +21,11 @@ from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.commands import inspect
 from txndb.sql.commands.dispatch import UtilityStatements
 from txndb.sql.ddl.objects.database_versions import has_lexemes
-from txndb.sql.ddl.part_oids import find_collisions, resolve_collisions
 from txndb.sql.executor.routine_runtime import RoutineRuntime
 from txndb.sql.jobs.records import JobOwner
 from txndb.sql.routines.runtime import Routines
 from txndb.sql.session.api import Notice
-from txndb.sql.session.blocks.block import Block, reading
+from txndb.sql.session.blocks.block import reading
 from txndb.sql.session.configuration.settings import (
     COMPATIBILITY,
     GUARDED,
@@ -35,7 +34,6 @@ from txndb.sql.session.configuration.settings import (
     must_be_session_setting,
 )
 from txndb.sql.session.context import SessionContext
-from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
 from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.session.temporary import orphaned_schemas, schemas_of_removed_nodes
@@ -65,13 +63,6 @@ async def open_session(
         found = BUILT_IN_TEMPLATES.get(database)
     if found is None:
         raise sql_error(SqlState.INVALID_CATALOG_NAME, f'database "{database}" does not exist')
-    if _must_check_oids(services, found.id, options or {}):
-        services.checking_oids.append(found.id)
-        try:
-            with ignoring_expected_errors():  # The next session tries again.
-                await _make_oids_unique(services, catalog, found.id)
-        finally:
-            services.checking_oids.remove(found.id)
     _check_admission(services, AclChecker(catalog, found.id, role.id), role, found)
     session = _new_session(services, catalog, role, found, options or {})
     if found.id not in services.swept:
@@ -83,31 +74,6 @@ async def open_session(
             services.swept.discard(found.id)  # the next session tries again
     _warn_of_other_stems(session, catalog.tracking(None))
     return session
-
-
-def _must_check_oids(services: SqlServices, database_id: int, options: dict[str, str]) -> bool:
-    """The repair may wait for a long transaction. Meanwhile others must get in, if only to end that transaction."""
-    if database_id in services.has_unique_oids:
-        return False
-    return database_id not in services.checking_oids or options.get("application_name") == "pg_dump"
-
-
-async def _make_oids_unique(services: SqlServices, catalog: Catalog, database_id: int) -> None:
-    """Resolve the collisions among the oids that older releases computed, before a dump can see them."""
-
-    async def resolve(block: Block) -> None:
-        context = await ddl_context(session, block, "DDL")
-        await resolve_collisions(context, database_id)
-        if context.changed:
-            block.catalog_use.set_catalog(context.catalog)
-
-    if await find_collisions(catalog, database_id):
-        session = await open_maintenance_session(services, "resolving collisions of oids")
-        try:
-            await session.transactions.autocommit(resolve)
-        finally:
-            await session.close()
-    services.has_unique_oids.add(database_id)
 
 
 def _warn_of_other_stems(session: Session, catalog: Catalog) -> None:

@@ -4,6 +4,7 @@ A simulated step takes no virtual time, but the pacer is told that it has cost t
 """
 
 import asyncio
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
@@ -12,9 +13,9 @@ from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.housekeeping import garbage
 from txndb.cluster.housekeeping.split_queue import SplitQueue
 from txndb.encoding.keys import TABLES
-from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.resources.pacer import Pacer
 from txndb.storage import extent_garbage, extent_sizes
+from txndb.storage.extents import ExtentMap
 from txndb.storage.versioned import VersionedEngine
 
 RANGES = 6
@@ -28,8 +29,8 @@ def record_calls(monkeypatch, owner, name):
     return calls
 
 
-def with_ranges(binary_version):
-    world = LeaseWorld(started=1, binary_version=binary_version)
+def with_ranges():
+    world = LeaseWorld(started=1)
     world.at(
         1,
         "CREATE TABLE t (k int PRIMARY KEY, v text)",
@@ -52,9 +53,9 @@ def is_walked(state):
 @pytest.fixture
 def older_store(monkeypatch):
     """Return a world that has just started on a store without extents. Each range takes ten steps of 50 ms to scan."""
-    world = with_ranges(Since.EXTENTS - 1)
+    with mock.patch.object(ExtentMap, "begin_storing"):
+        world = with_ranges()
     monkeypatch.setattr(extent_sizes, "STEP_PAIRS", RANGE_ROWS // 10)
-    world.hosts[0].binary_version = BINARY_VERSION
     world.hosts[0].clock.work_us = 50_000
     world.restart(1)
     return world
@@ -109,7 +110,7 @@ def test_garbage_of_a_busy_range_is_collected_before_the_rest_of_an_older_store_
 
 
 def test_other_work_runs_between_the_measurements_of_small_ranges(monkeypatch):
-    world = with_ranges(BINARY_VERSION)
+    world = with_ranges()
     turns, measure = [], extent_sizes.measure
 
     def note_turn(*arguments):
@@ -125,9 +126,9 @@ def test_other_work_runs_between_the_measurements_of_small_ranges(monkeypatch):
 
 
 def test_conversion_of_an_older_store_takes_a_tenth_of_the_time(monkeypatch):
-    world = with_ranges(Since.LIVE_ROWS - 1)
+    with mock.patch.object(VersionedEngine, "migrate"):
+        world = with_ranges()
     steps = record_calls(monkeypatch, VersionedEngine, "migrate")
-    world.hosts[0].binary_version = BINARY_VERSION
     world.hosts[0].clock.work_us = 20_000
     world.restart(1)
     while not steps:
@@ -151,3 +152,21 @@ def test_pacer_saves_up_no_more_than_its_credit():
     began_us = world.loop.now_us
     world.run(work())
     assert world.loop.now_us - began_us == pytest.approx(2_000_000, abs=20_000)
+
+
+def test_conversion_of_an_older_store_goes_on_beside_writes_and_after_restarts():
+    with mock.patch.object(VersionedEngine, "migrate"):
+        world = LeaseWorld()
+        world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)")
+        world.at(1, "INSERT INTO t SELECT g, 0 FROM generate_series(1, 2000) g")
+        world.wait(3)
+    restarts = 0
+    for turn in range(1, 16):
+        world.wait(1)
+        if world.node(2).engine.migrated_end and not world.node(2).engine.is_migrated and restarts < 2:
+            world.restart(2)
+            restarts += 1
+        world.at(3, f"DELETE FROM t WHERE k % 100 = {turn}")
+        world.at(3, "UPDATE t SET v = v + 1 WHERE k % 100 = 0")
+        assert world.at(3, "SELECT count(*), sum(v) FROM t") == [(2000 - 20 * turn, 20 * turn)]
+    assert restarts and all(world.node(number).engine.is_migrated for number in (1, 2, 3))

@@ -14,10 +14,10 @@ from tests.support.sql.harness import Database, outcome, run_async
 from txndb.cluster.catalogleases.requests import LockRequests
 from txndb.sql import bridge
 from txndb.sql.catalog import store, uses
-from txndb.sql.ddl import compat
 from txndb.sql.ddl.partitioning import attach
 from txndb.sql.statistics.refresh import Refresher
 from txndb.testing.world import SimulatedCluster
+from txndb.upgrades import texts
 
 SIZES = SMALL, MEDIUM, LARGE = 2, 10, 18
 SCHEMA = """
@@ -158,7 +158,7 @@ def test_table_that_one_transaction_creates_and_drops_reloads_no_other(monkeypat
 def short_turns(monkeypatch):
     monkeypatch.setattr(bridge, "STATEMENT_TURN_STEPS", 100)
     monkeypatch.setattr(bridge._BridgeGreenlet, "next_turn", 100)
-    for module in (store, uses, compat):
+    for module in (store, uses, texts):
         monkeypatch.setattr(module, "CHANGES_PER_TURN", 2)
 
 

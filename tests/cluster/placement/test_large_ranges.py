@@ -1,12 +1,14 @@
 """New clusters have ranges of 512 MB, which scans divide into pieces, and merges do not fill (rule Z3)."""
 
+from unittest import mock
+
 import pytest
 
 from tests.support.cluster.columnar import forced, on_columns, outcome
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.cluster.placement_world import ROWS, PlaceWorld
+from txndb.cluster import node
 from txndb.cluster.options import RaftOptions
-from txndb.releases.versions import BINARY_VERSION, Since
 
 DEFAULT_MB = "SELECT range_max_bytes >> 20 FROM txndb_internal.zones WHERE table_id IS NULL"
 CONFIGURE = "ALTER RANGE default CONFIGURE ZONE"
@@ -24,13 +26,10 @@ def test_new_cluster_has_large_ranges_which_other_changes_and_restarts_keep():
 
 
 def test_upgraded_cluster_keeps_its_small_ranges():
-    world = LeaseWorld(binary_version=Since.LARGE_RANGES - 1)
-    assert world.at(1, f"{CONFIGURE} DISCARD", DEFAULT_MB) == [(64,)]
-    for host in world.hosts:
-        host.binary_version = BINARY_VERSION
-        world.restart(host.machine)
-    world.wait(5)
-    assert world.node(1).version_in_use == BINARY_VERSION
+    # Clusters from before version 22 began without a policy row.
+    with mock.patch.object(node, "add_first_policy"):
+        world = LeaseWorld()
+    assert world.at(1, DEFAULT_MB) == [(64,)]
     assert world.at(1, f"{CONFIGURE} USING num_replicas = 3", DEFAULT_MB) == [(64,)]
 
 

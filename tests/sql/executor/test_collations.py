@@ -7,7 +7,6 @@ import pytest
 from tests.support.sql.harness import Database, error_of, rows, run_async
 from tests.support.sql.other_icu import change_finnish_keys
 from txndb.errors import RetryError
-from txndb.releases.versions import Since
 from txndb.sql.executor.table import table_codec
 from txndb.sql.session.planning.conflicts import describe_conflict
 from txndb.sql.types import icu
@@ -157,38 +156,5 @@ def test_strings_in_jsonb_follow_the_collation_of_the_database():
         answers = {query: [row[0] for row in await rows(session, query)] for query in JSONB_ORDERS}
         assert answers == JSONB_ORDERS
         assert await rows(session, "SELECT k FROM t WHERE j < $1", '"B"') == [(1,)]
-
-    run_async(run())
-
-
-@pytest.mark.parametrize("version", [Since.ROUTINE_COLLATIONS - 1, Since.ROUTINE_COLLATIONS])
-@pytest.mark.parametrize(
-    ("index", "condition", "is_affected"),
-    [
-        ("(is_early(finnish))", "is_early(finnish) = true", True),
-        ("(k) WHERE is_early(bytewise)", "k = 1 AND is_early(bytewise)", True),
-        ("(k) WHERE j < to_compare", "k = 1 AND j < to_compare", True),
-        ("(is_early(plain))", "is_early(plain) = true", False),
-        ("(lower(finnish))", "lower(finnish) = 'a'", False),
-    ],
-)
-def test_queries_avoid_an_index_that_older_releases_computed_differently(
-    version, index, condition, is_affected
-):
-    async def run():
-        db = Database(version=version)
-        await (await db.session()).execute("CREATE DATABASE x LOCALE_PROVIDER icu ICU_LOCALE 'en'")
-        session = await db.session("x")
-        for statement in (
-            "CREATE FUNCTION is_early(s text) RETURNS bool IMMUTABLE LANGUAGE sql AS $$SELECT s < 'b'$$",
-            'CREATE TABLE t (k int, plain text, finnish text COLLATE "fi-x-icu", bytewise text COLLATE "C", '
-            "j jsonb, to_compare jsonb)",
-            f"CREATE INDEX computed ON t {index}",
-            "SET enable_seqscan = off",
-        ):
-            await session.execute(statement)
-        await db.upgrade(Since.ROUTINE_COLLATIONS)
-        plan = await rows(session, f"EXPLAIN SELECT k FROM t WHERE {condition}")
-        assert ("Index Cond" in str(plan)) == (version == Since.ROUTINE_COLLATIONS or not is_affected)
 
     run_async(run())

@@ -12,7 +12,6 @@ import pytest
 from tests.support.breadth import first_seeds_in_gate
 from tests.support.postgres.statements import empty_database
 from tests.support.sql.harness import Database, outcome, run_async
-from txndb.releases.versions import Since
 from txndb.sql.executor.variants import VARIANTS_MAX
 
 SEEDS = 5
@@ -199,24 +198,6 @@ def test_an_index_and_its_dump_are_interchangeable(postgres_records, seed):
 
     problems = run_async(run())
     assert not problems, "\n".join(problems)
-
-
-@pytest.mark.parametrize("version", [4, Since.RESOLVED_DEFINITIONS, Since.CANONICAL_ARBITERS - 1])
-def test_an_index_of_an_earlier_release_is_recognized(version):
-    async def run():
-        database = Database(version)
-        session = await database.session()
-        await session.execute("CREATE TABLE t (id int, state int, removed timestamp)")
-        await session.execute(
-            "CREATE UNIQUE INDEX ON t (id, coalesce(removed, '1970-01-01')) WHERE state = ANY (ARRAY[0, 1])"
-        )
-        await database.upgrade(Since.CANONICAL_ARBITERS)
-        upsert = """
-            INSERT INTO t VALUES (1, 0), (1, 1)
-            ON CONFLICT (id, coalesce(removed, '1970-01-01')) WHERE state IN (0, 1) DO NOTHING RETURNING state"""
-        assert (await outcome(session, upsert)).rows == [["0"]]
-
-    run_async(run())
 
 
 def test_a_statement_with_more_decisions_than_cached_plans_gets_the_right_rows():

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from tests.sql.system.random_ddl import SETUP, random_statement
 from tests.support.breadth import first_seeds_in_gate
+from tests.support.frozen import old_database
 from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.memory.budget import MemoryKind
-from txndb.releases.versions import Since
 from txndb.sql import bridge
 from txndb.sql.catalog.readset import relations_of
 from txndb.sql.catalog.virtual import RowRequest
@@ -277,7 +277,8 @@ def test_parts_with_the_oids_of_an_older_release_are_found_by_key(built):
     query = "SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = 't1'::regclass AND contype = 'c'"
 
     async def scenario():
-        session = await tenants(Database(Since.STABLE_OIDS - 1))
+        tables = (f"CREATE TABLE t{n} (a int CHECK (a >= 0))" for n in range(3))
+        session = await (await old_database(18, *tables)).session()
         assert await rows(session, query) == [("CHECK ((a >= 0))",)]
 
     run_async(scenario())

@@ -40,7 +40,8 @@ class AdvanceableTime(AutoTime):
 class MemoryNode(Node):
     """A node like that of `txndb.connect(":memory:")`, but without a thread of its own.
 
-    It collects no garbage and analyzes no tables in the background, so that results do not depend on a test's duration.
+    It collects no garbage, analyzes no tables and starts no upgrade in the background, so that results do not depend on
+    a test's duration.
     """
 
     def __init__(self, version: int, raft: RaftOptions) -> None:
@@ -53,6 +54,7 @@ class MemoryNode(Node):
             self._environment, NodeOptions(binary_version=version, gc_every_us=DAY_US, raft=raft)
         )
         self.sql.statistics.refresher.on_time = lambda: None
+        self.sql.upgrades.on_time = lambda: None
         self.commits_to_fail = 0
         """The number of upcoming commits to fail, counting only transactions that write table rows.
 

@@ -9,7 +9,7 @@ A body that is a string has no recorded dependencies, so it counts as calling ea
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 
 from msgspec.structs import replace
@@ -17,10 +17,11 @@ from msgspec.structs import replace
 from txndb.errors import SqlError
 from txndb.sql.backup.in_database import Step, run_in_database
 from txndb.sql.catalog.definitions import Definition
-from txndb.sql.catalog.dependencies import definitions_in, referenced_ids
+from txndb.sql.catalog.dependencies import definitions_in
 from txndb.sql.catalog.descriptors import FunctionDesc, TableDesc
 from txndb.sql.catalog.inheritance import ancestors_of
 from txndb.sql.catalog.renumber import renumbered
+from txndb.sql.catalog.routine_calls import RoutineCalls
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.derived_types.domains import tables_that_use, test_values
@@ -44,33 +45,19 @@ class ChangedFunctions:
     def __init__(self, earlier: Iterable[FunctionDesc], here: Catalog, database_id: int) -> None:
         """The functions in `earlier` have the ids of the objects that stand for them in `here`."""
         self._here = here
-        self._functions = here.tracking(None).functions(database_id)
+        self._calls = RoutineCalls(here, database_id)
         self._known = {
             (key, _behavior(function)) for function in earlier for key in (function.id, function.name)
         }
-        self._is_changed: dict[int, bool] = {}
 
     def affect(self, definition: Definition | None) -> bool:
         """Whether a definition may call a function that has changed, directly or through other functions."""
-        return definition is not None and any(map(self._leads_to_change, sorted(definition.used_ids)))
+        return any(map(self._differs, sorted(self._calls.of(definition))))
 
-    def _leads_to_change(self, object_id: int) -> bool:
-        if object_id not in self._is_changed:
-            self._is_changed[object_id] = any(map(self._differs, self._reachable(object_id)))
-        return self._is_changed[object_id]
-
-    def _differs(self, function: FunctionDesc) -> bool:
+    def _differs(self, function_id: int) -> bool:
+        function = self._here.descriptors[function_id]
+        assert isinstance(function, FunctionDesc)
         return all((key, _behavior(function)) not in self._known for key in (function.id, function.name))
-
-    def _reachable(self, object_id: int) -> Iterator[FunctionDesc]:
-        # The look-ups are tracked, so the restore conflicts with a concurrent change of these functions (rule D9).
-        queue = [object_id]
-        for function in map(self._here.by_id, queue):
-            if isinstance(function, FunctionDesc):
-                yield function
-                text = function.body.lower()
-                named = {other.id for other in self._functions if other.name.lower() in text}
-                queue += sorted((referenced_ids(function) | named).difference(queue))
 
 
 def _behavior(function: FunctionDesc) -> tuple[object, ...]:
@@ -81,8 +68,7 @@ def _behavior(function: FunctionDesc) -> tuple[object, ...]:
         function.strict,
         function.effective_volatility,
         function.settings,
-        function.is_corrected,
-        function.has_corrections_of_22,
+        function.corrections,
         tuple(argument.type_oid for argument in (*function.arguments, function.result)),
         tuple(definition.tree for definition in definitions_in(function)),
     )

@@ -39,10 +39,8 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.history import descriptor_versions
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.store import read_version
 from txndb.sql.catalog.temporary import temporary_schema_of
 from txndb.sql.catalog.virtual import CatalogContext
-from txndb.sql.ddl.compat import load_resolved
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import causes_of, describe, key_of, part_at
 from txndb.sql.ddl.dispatch import run_ddl
@@ -55,9 +53,7 @@ _PASSING_ERRORS: Final = ("40", "53", "57", SqlState.LOCK_NOT_AVAILABLE)
 
 
 async def read_past_catalog(c: DdlContext, view: Snapshot) -> Catalog:
-    return (await load_resolved(c.virtual, view, await read_version(view), c.concurrency.committed)).tracking(
-        None
-    )
+    return (await c.read_catalog(view, c.concurrency.committed)).tracking(None)
 
 
 async def run_statements(c: DdlContext, statements: Sequence[str]) -> None:

@@ -38,9 +38,7 @@ from txndb.sql.catalog.oids import oid_of
 from txndb.sql.catalog.renumber import ids_in, renumbered
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import ROWID_KEY, decode_counter, is_descriptor_key, sequence_key, take_block
-from txndb.sql.catalog.virtual import VirtualSchemas
-from txndb.sql.ddl.compat import resolve_catalog, store_changes
-from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.context import DdlContext, OldFormats
 from txndb.sql.ddl.functions.simple_functions import follow_function_bodies
 from txndb.sql.ddl.part_oids import assign_part_oids
 from txndb.sql.ddl.relations.recursion.clones import follow_parents
@@ -178,7 +176,7 @@ async def publish_objects(
     await follow_changed_functions(c, selection.source, ids, selection.single_tables)
     follow_function_bodies(c, before)
     await validate_outer_keys(c, selection, ids)
-    store_changes(c, before)
+    c.old_formats.after_ddl(c, before)
     # Partitions may have been restored without their parents.
     await follow_parents(c, before, BackupStatement("RESTORE", "", ()), cascade=False)
     return ids
@@ -196,13 +194,12 @@ class Restore:
         self.has_large_objects = chain[-1].has_large_objects
         self._system: dict[bytes, bytes] = {}
 
-    async def read_catalog(self, virtual: VirtualSchemas) -> Catalog:
+    async def read_catalog(self, old_formats: OldFormats) -> Catalog:
         """Read the backup's catalog as of `at`."""
         then = _AsOf(self._at)
         async for _, page in self._archive.pages(self._chain[-1], {CATALOG_INDEX}):
             self._system |= {key: value for key, value in then.of(decode_page(page)) if value is not None}
-        return await resolve_catalog(
-            virtual,
+        return await old_formats.resolve(
             Catalog(0, (decode_descriptor(v) for key, v in self._system.items() if is_descriptor_key(key))),
         )
 

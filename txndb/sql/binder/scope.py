@@ -35,6 +35,7 @@ from txndb.sql.plan.physical import OutputColumn
 from txndb.sql.plan.row_sources import RowSource
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import NAME, TYPE_EXTENSIONS, UNKNOWN, SqlType, is_type_name, yields_to_users
+from txndb.sql.types.corrections import AS_STATEMENT, Correction
 from txndb.sql.types.postgres_versions import POSTGRES_18
 from txndb.txn.api import Lock
 
@@ -195,8 +196,8 @@ class BindContext:
     """The tables whose keys have been added to the result of `cursor_query`."""
     locking_query_count = 0
     """The number of queries with a locking clause that have been bound."""
-    is_restored = False
-    """Whether the syntax that is being bound was restored from a stored definition, and so has no position."""
+    expression: ast.Expr | None = None
+    """The innermost expression that is being bound."""
     is_as_stored = False
     """Whether the statement's own syntax must be bound as in a stored definition, which it will become or match."""
 
@@ -299,7 +300,10 @@ class BindContext:
     @property
     def binds_definition(self) -> bool:
         """Whether the expression that is being bound must have the same value in every session."""
-        return self.is_restored or self.is_as_stored or self.resolver is not None
+        node = self.expression
+        is_like_statement = isinstance(node, ast.Correctable) and node.corrections == AS_STATEMENT
+        is_restored = node is not None and not node.pos and not is_like_statement
+        return is_restored or self.is_as_stored or self.resolver is not None
 
     def check_storable(self, what: str, version: int) -> None:
         """Raise 0A000 if a definition that is to be stored uses a feature that needs a later cluster version."""
@@ -309,13 +313,16 @@ class BindContext:
                 hint="See txndb_cluster_version in /metrics.",
             )
 
-    def corrects(self, node: ast.Correctable) -> bool:
-        """Return whether an expression has its corrected meaning, and record that if it is to be stored."""
-        if node.is_uncorrected:
-            return False
+    def corrects(self, node: ast.Correctable, correction: Correction) -> bool:
+        """Return whether an expression has a correction, and record that if the expression is to be stored."""
+        corrections = node.corrections
         if resolver := self.resolving(node):
-            resolver.corrected.add(node.pos)
-        return True
+            corrections = min(
+                corrections, self.catalog.corrections_of(self.info.database_id, self.cluster_version)
+            )
+            if corrections >= correction:
+                resolver.corrected[node.pos] = corrections
+        return corrections >= correction
 
     def new_col(self, type_: SqlType, name: str, nullable: bool = True) -> Col:
         """Create a column with a new id."""

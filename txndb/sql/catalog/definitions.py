@@ -14,13 +14,14 @@ A definition is a tree of `Node`s in which every name is resolved. `binder.defin
     attributes(owner)                   all attributes of the composite type that a function in FROM returns
     function(id)                        a user's function. A built-in one is stored by its name in pg_catalog
     member(extension, expression)       an expression whose function or operator belongs to an extension
-    corrected(expression)               an expression that would have an older meaning without this mark
+    corrected(expression, corrections)  an expression that has the corrections up to this one, or else up to 22
     type(oid, typmod)                   a type or a domain
     constant(type, value)               the value is text, or for types that the catalog defines one of:
     label(number), object(id), by name(text, oid if known), array(items), bounds(array, lower bounds),
     composite(position, value, position, value, …)
 
-The oid of "by name" is absent before cluster version 19, and None if `ddl.named_constants` found the name ambiguous.
+The oid of "by name" is absent before cluster version 19. It is None if the name is ambiguous
+(`upgrades.named_constants`).
 """
 
 from __future__ import annotations
@@ -68,7 +69,7 @@ class Reference(NamedTuple):
 class Definition:
     """A resolved tree with the objects and columns that it depends on.
 
-    `text` is set while the definition is stored as SQL text (`ddl.compat`). `tree` is None if that text does not bind.
+    `text` is set while the definition is stored as SQL text (`upgrades.texts`). `tree` is None if it does not bind.
     """
 
     __slots__ = ("_has_constant_without_oid", "references", "text", "tree")

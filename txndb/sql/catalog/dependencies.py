@@ -59,10 +59,10 @@ Part = Literal[
 STORED_AS_TEXT: Final = 1
 """A pseudo object id, under which `Catalog.dependents` lists the objects that are still in the old text format.
 
-No object has this id. `ddl.compat` migrates those objects.
+No object has this id. `upgrades.texts` migrates those objects.
 """
 STORED_WITHOUT_OID: Final = 2
-"""Another pseudo object id, for the objects whose constants `ddl.named_constants` updates after a rename."""
+"""Another pseudo object id, for the objects whose constants `upgrades.named_constants` updates after a rename."""
 
 
 class PartKind(NamedTuple):

@@ -18,7 +18,8 @@ Invariants:
 5. The place of an index's entries (`TableDesc.location_of`) never changes. A rewrite gives the index a new id, and such
    ids are never reused.
 
-6. The fields `search_path`, `uses`, `referenced_by` and `is_column_type` serve only older nodes (`ddl.compat`).
+6. The fields `search_path`, `uses`, `referenced_by` and `is_column_type` are left from definitions as text
+   (`upgrades.texts`).
 """
 
 from __future__ import annotations
@@ -53,6 +54,7 @@ from txndb.sql.types.core import (
     SqlType,
     type_by_oid,
 )
+from txndb.sql.types.corrections import Correction
 from txndb.sql.types.index_methods import BTREE, INDEX_METHODS, IndexMethod, Storage
 from txndb.sql.types.operator_classes import CLASSES, OperatorClass
 from txndb.sql.types.postgres_versions import DatabaseVersions
@@ -796,7 +798,7 @@ class ExtensionDesc(_InSchema, frozen=True, tag="extension"):
     acl: Acl | None = None
     """No privilege applies to an extension, so this is empty."""
     listed: bool = False
-    """Whether the extension is stored in the old format, as only a name in its database's descriptor (`ddl.compat`)."""
+    """Whether the extension is stored as only a name in its database's descriptor (`upgrades.texts`)."""
     member_ids: tuple[int, ...] = ()
     """The objects that its script has created (`ddl.objects.extension_scripts`)."""
     initial_acls: tuple[Acl | None, ...] = ()
@@ -945,7 +947,7 @@ class DatabaseDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="databas
     owner_id: int = ROOT_ROLE_ID
     comment: str = ""
     extensions: tuple[str, ...] = ()
-    """The names of the extensions, as cluster versions before 5 store them (`ddl.compat`)."""
+    """The names of the extensions, as cluster versions before 5 store them (`upgrades.texts`)."""
     settings: tuple[Setting, ...] = ()
     acl: Acl | None = None
     default_acls: tuple[DefaultAcl, ...] = ()
@@ -965,6 +967,8 @@ class DatabaseDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="databas
     has_large_object_comments: bool = False
     """Whether a large object has ever had a comment. Until then, queries of comments need not read storage."""
     versions: DatabaseVersions = DatabaseVersions()
+    asks_for_results_of_15: bool = False
+    """Whether FUNCTION_VERSION 15 was chosen by a statement, instead of being left from an earlier release."""
 
     @property
     def large_object_location(self) -> IndexLocation:
@@ -1187,11 +1191,27 @@ class FunctionDesc(_InSchema, frozen=True, tag="function"):
     owner_id: int = ROOT_ROLE_ID
     acl: Acl | None = None
     is_corrected: bool = False
-    """Whether the body was stored since cluster version 17. An index may hold an older one's results."""
     has_corrections_of_22: bool = False
-    """Whether the body was stored since cluster version 22, for the same reason."""
+    """Up to cluster version 22, these two say which corrections a body that is text has. Read `corrections`."""
     has_immutable_body: bool = False
     """Whether it counts as immutable although it is not marked so (`ddl.functions.simple_functions`)."""
+    last_correction: int = 0
+    """The last `Correction` of the whole routine, with its SQL-standard body and its defaults, or 0 before 23."""
+
+    @property
+    def corrections(self) -> int:
+        """The last `Correction` that a body of text has. An index may hold the results of an older one."""
+        if self.last_correction or not self.is_corrected:
+            return self.last_correction
+        return Correction.ROWS_AND_XML if self.has_corrections_of_22 else Correction.EXPRESSIONS
+
+    def with_corrections(self, corrections: int) -> FunctionDesc:
+        return msgspec.structs.replace(
+            self,
+            is_corrected=corrections >= Correction.EXPRESSIONS,
+            has_corrections_of_22=corrections >= Correction.ROWS_AND_XML,
+            last_correction=corrections if corrections > Correction.ROWS_AND_XML else 0,
+        )
 
     @property
     def is_immutable(self) -> bool:

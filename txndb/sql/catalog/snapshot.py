@@ -71,6 +71,7 @@ from txndb.sql.catalog.readset import (
 from txndb.sql.functions.extensions import EXTENSIONS, PLPGSQL
 from txndb.sql.types.collations import Collation
 from txndb.sql.types.core import USER_TYPE_OWNERS, USER_TYPES, type_owner
+from txndb.sql.types.corrections import ALL_CORRECTIONS, Correction
 from txndb.sql.types.postgres_versions import DatabaseVersions
 
 Relation = TableDesc | SequenceDesc | ViewDesc
@@ -317,7 +318,7 @@ class Catalog:
         database = self.role_or_database(database_id)
         return isinstance(database, DatabaseDesc) and database.public_dropped
 
-    def is_temporary(self, found: Relation) -> bool:
+    def is_temporary(self, found: Relation | TypeDesc | FunctionDesc) -> bool:
         schema = self.by_id(found.schema_id)
         return isinstance(schema, SchemaDesc) and schema.name.startswith("pg_temp_")
 
@@ -361,6 +362,12 @@ class Catalog:
         """Return the versions as which a database computes stored values."""
         database = self.role_or_database(database_id)
         return database.versions if isinstance(database, DatabaseDesc) else DatabaseVersions()
+
+    def corrections_of(self, database_id: int, cluster_version: int = ALL_CORRECTIONS) -> int:
+        """Return the last `Correction` with which a database's definitions are stored at a cluster version."""
+        database = self.role_or_database(database_id)
+        asks_for_15 = isinstance(database, DatabaseDesc) and database.asks_for_results_of_15
+        return min(cluster_version, Correction.RESULTS_OF_18 - 1 if asks_for_15 else ALL_CORRECTIONS)
 
     def collations(self, database_id: int) -> list[CollationDesc]:
         return [one for one in self.contents(database_id) if isinstance(one, CollationDesc)]

@@ -95,7 +95,7 @@ async def control_job(
         hint = "Call pg_cancel_backend with its job_pid from cron.job_run_details."
         raise sql_error(SqlState.WRONG_OBJECT_TYPE, f"job {job.id} is a run of pg_cron", hint=hint)
     if job.type is not JobType.SCHEMA_CHANGE:
-        may.must_be_superuser("control a backup or a restore")
+        may.must_be_superuser("control a backup, a restore or an upgrade")
     if not may.acts_for(job.owner.role_id):
         raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f"permission denied for job {job.id}")
     line = await audit_line(session.context, source.text)

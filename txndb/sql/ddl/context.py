@@ -36,7 +36,7 @@ from txndb.sql.catalog.inheritance import hierarchy_of, table_of
 from txndb.sql.catalog.key_versions import without_key_version
 from txndb.sql.catalog.oids import oid_of
 from txndb.sql.catalog.snapshot import Catalog, Change, Relation
-from txndb.sql.catalog.store import garbage_key, in_batches, write_changes
+from txndb.sql.catalog.store import garbage_key, in_batches, load_catalog, read_version, write_changes
 from txndb.sql.catalog.templates import TemplateSnapshot
 from txndb.sql.catalog.uses import is_harmless
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
@@ -85,6 +85,16 @@ class Concurrency(Protocol):
         """
 
 
+class OldFormats(Protocol):
+    """Reads and converts what earlier releases stored in the catalog. `txndb.upgrades` implements it."""
+
+    async def resolve(self, loaded: Catalog, known: Catalog | None = None) -> Catalog:
+        """Return a catalog that was just loaded in today's form. `known` is another version that has that form."""
+
+    def after_ddl(self, c: DdlContext, before: Catalog) -> None:
+        """Convert the old forms whose meaning the changes since `before` would otherwise alter."""
+
+
 @dataclass(eq=False)
 class DdlContext:
     """The state of a running DDL statement: its transaction, and the catalog with its changes so far."""
@@ -100,6 +110,7 @@ class DdlContext:
     run_plan: Callable[[Plan, ExecContext], Awaitable[int]]
     """Runs a DML statement that is part of the DDL, and returns the number of rows that it wrote."""
     concurrency: Concurrency
+    old_formats: OldFormats
     changed: bool = False
     variables: Variables | None = None
     """The routine variables that the query of CREATE TABLE … AS may use. Their types are in `param_types`."""
@@ -143,6 +154,12 @@ class DdlContext:
         if found is None:
             raise sql_error(SqlState.INVALID_SCHEMA_NAME, f'schema "{name}" does not exist')
         return found
+
+    async def read_catalog(self, view: ReadView, known: Catalog) -> Catalog:
+        """Read the catalog that a view shows. `known` is any other version, of which much can be reused."""
+        return await self.old_formats.resolve(
+            await load_catalog(view, await read_version(view), known), known
+        )
 
     def relation(self, name: ast.Name) -> Relation | None:
         return self.catalog.relation(*place_of(self.catalog, self.info, name))

@@ -16,7 +16,6 @@ from txndb.sql.catalog.descriptors import TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl import drop, owners, privileges, schemas
 from txndb.sql.ddl.acl import grants, memberships, owned, policies, roles
-from txndb.sql.ddl.compat import store_changes
 from txndb.sql.ddl.context import DdlContext, DdlOutcome
 from txndb.sql.ddl.derived_types import domains
 from txndb.sql.ddl.derived_types.composites import alter_composite, create_composite, sync_composite_fields
@@ -30,7 +29,6 @@ from txndb.sql.ddl.functions.triggers import alter_trigger, create_trigger, drop
 from txndb.sql.ddl.index_data.backfill import check_entries_stay
 from txndb.sql.ddl.integrity.not_nulls import check_not_nulls
 from txndb.sql.ddl.lookup import must_own_named
-from txndb.sql.ddl.named_constants import follow_renames
 from txndb.sql.ddl.objects import collations, databases, extension_scripts, extensions, text_search, types
 from txndb.sql.ddl.part_oids import assign_part_oids
 from txndb.sql.ddl.partitioning.keys import check_partition_key_types
@@ -228,9 +226,8 @@ async def _update_dependents(c: DdlContext, before: Catalog, node: ast.Statement
     collations.record_collation_versions(c, before)
     check_not_nulls(c, before)
     indexes.check_key_types(c, before)
-    follow_renames(c, before)
     await assign_part_oids(c, before)
-    store_changes(c, before)
+    c.old_formats.after_ddl(c, before)
 
 
 async def _fill_schema(c: DdlContext, schema: str, elements: Sequence[Any]) -> None:

@@ -1,15 +1,14 @@
-"""Gives oids to new constraints, defaults and similar parts, and to older ones whose computed oids collide."""
+"""Gives oids to new constraints, defaults and similar parts."""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from txndb.sql.catalog.descriptors import FIRST_USER_ID, PartOid, TableDesc, TypeDesc
+from txndb.sql.catalog.descriptors import PartOid, TableDesc, TypeDesc
 from txndb.sql.catalog.oids import oid_of
-from txndb.sql.catalog.part_oids import COLLISION_DISTANCE, HasParts, check_part, parts_of
+from txndb.sql.catalog.part_oids import HasParts, check_part, parts_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 
@@ -24,7 +23,7 @@ async def assign_part_oids(c: DdlContext, before: Catalog) -> None:
             if list(parts_of(was)) == list(parts_of(now)):
                 continue
             kept |= {part.key: part.id for part in parts_of(was)} | _renamed_checks(was, now)
-        await _store(c, now, kept)
+        await store_part_oids(c, now, kept)
 
 
 def _renamed_checks(was: HasParts, now: HasParts) -> dict[str, int]:
@@ -38,7 +37,8 @@ def _renamed_checks(was: HasParts, now: HasParts) -> dict[str, int]:
     }
 
 
-async def _store(c: DdlContext, owner: HasParts, kept: Mapping[str, int]) -> None:
+async def store_part_oids(c: DdlContext, owner: HasParts, kept: Mapping[str, int]) -> None:
+    """Store the oids of an object's parts, with a new one for each part that is not in `kept`."""
     keys = [part.key for part in parts_of(owner)]
     oids = dict(kept)
     if new_keys := [key for key in keys if key not in kept]:
@@ -46,26 +46,3 @@ async def _store(c: DdlContext, owner: HasParts, kept: Mapping[str, int]) -> Non
     part_oids = tuple(PartOid(key, oids[key]) for key in sorted(keys))
     if part_oids != owner.part_oids:
         c.apply([replace(owner, part_oids=part_oids)])
-
-
-async def find_collisions(catalog: Catalog, database_id: int) -> dict[int, set[str]]:
-    """Return the keys of the parts that have the oid of an older object's part, by the id of their own object."""
-    if catalog.highest_id < FIRST_USER_ID + COLLISION_DISTANCE:
-        return {}
-    collisions: dict[int, set[str]] = {}
-    seen: set[tuple[str, int]] = set()
-    for owner in catalog.tracking(None).contents(database_id):
-        for part in parts_of(owner) if isinstance(owner, HasParts) else ():
-            address = (part.key.partition(" ")[0], part.id)
-            if address in seen:
-                collisions.setdefault(owner.id, set()).add(part.key)
-            seen.add(address)
-        await asyncio.sleep(0)
-    return collisions
-
-
-async def resolve_collisions(c: DdlContext, database_id: int) -> None:
-    for owner_id, keys in (await find_collisions(c.catalog, database_id)).items():
-        owner = c.catalog.by_id(owner_id)
-        assert isinstance(owner, HasParts)
-        await _store(c, owner, {part.key: part.id for part in parts_of(owner) if part.key not in keys})

@@ -141,7 +141,7 @@ class RevisionScope(Enum):
     """What a `Revision` changes, which decides whether stored definitions use it."""
 
     RESULTS = auto()
-    """Values change. Stored definitions follow their database's FUNCTION_VERSION."""
+    """Values change. A stored definition without that correction follows its database's FUNCTION_VERSION."""
     ERRORS = auto()
     """Only errors become values, so all stored definitions can use it."""
     SESSION = auto()

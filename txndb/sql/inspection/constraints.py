@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from txndb.primitives.datum import Datum
+from txndb.sql.binder.definitions.restorer import restore_as_statement
 from txndb.sql.binder.modify.dml import assign
 from txndb.sql.binder.query.inheritance import partition_condition
 from txndb.sql.catalog.descriptors import ColumnDesc, ForeignKeyDesc, column_type
@@ -131,7 +132,9 @@ def _row_checks(target: Target) -> Iterator[_RowCheck]:
             )
     for check in table.checks:
         if check.valid:
-            condition = binder.bind_condition(syntax_of(st.catalog, check.expression, table), "CHECK")
+            condition = binder.bind_condition(
+                restore_as_statement(st.catalog, check.expression, table), "CHECK"
+            )
             if any(map(_is_volatile_built_in, walk(condition))):
                 continue  # Its result says nothing about the row, and `nextval` would have an effect.
             subject = Subject(check.name, check.expression.own_columns, _remedy_for(condition))

@@ -62,6 +62,7 @@ class JobType(enum.StrEnum):
     RESTORE = "RESTORE"
     SCHEMA_CHANGE = "SCHEMA CHANGE"
     SUBSCRIPTION = "SUBSCRIPTION"
+    UPGRADE = "UPGRADE"
 
 
 class Status(enum.StrEnum):

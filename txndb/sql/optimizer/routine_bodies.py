@@ -17,7 +17,6 @@ from txndb.sql.binder.query.virtual_columns import expand_virtual_columns
 from txndb.sql.binder.scalar.calls import result_type
 from txndb.sql.binder.scalar.coerce import resolve_type_name
 from txndb.sql.binder.scalar.collations import find_collation, under_collation
-from txndb.sql.binder.scalar.compat import uncorrected_in
 from txndb.sql.binder.scalar.domains import find_domain
 from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows
 from txndb.sql.binder.scalar.fields import place_of_field
@@ -52,6 +51,7 @@ from txndb.sql.types.core import (
     row_type,
     type_by_oid,
 )
+from txndb.sql.types.corrections import ALL_CORRECTIONS, AS_STATEMENT
 
 TRIGGER_VARIABLES: Final = {
     "tg_name": NAME,
@@ -141,7 +141,7 @@ def bind_body(
         for type_, argument in zip(call.types, function.arguments, strict=True)
     ]
     is_stored = function.is_immutable or bind_context.context.semantics.is_stored
-    uncorrected = uncorrected_in(function) if is_stored else ()
+    corrections = function.corrections if is_stored else ALL_CORRECTIONS
     if function.language == "sql":
         inputs = function.inputs
         text = function.body
@@ -149,16 +149,17 @@ def bind_body(
         if function.sql_body is None:
             code = [pl.Sql(node, text[node.pos - 1 : node.end], slots) for node in parse(text)]
         else:
+            of_trees = function.last_correction if is_stored else AS_STATEMENT
             code = [
                 pl.Sql(node, deparse(node), slots)
-                for node in restore(bind_context.catalog, function.sql_body)
+                for node in restore(bind_context.catalog, function.sql_body, None, of_trees)
             ]
         declared = [
             input_type
             for input_type, argument in zip(declared, function.arguments, strict=True)
             if argument.mode in "ibv"
         ]
-        return BoundBody(code, declared, Variables(slots, len(inputs), uncorrected=uncorrected))
+        return BoundBody(code, declared, Variables(slots, len(inputs), corrections=corrections))
     names = [argument.name for argument in function.arguments]
     slots = argument_slots(function.name, function.arguments) | {
         (f"${at + 1}",): at for at in range(len(names))
@@ -175,7 +176,7 @@ def bind_body(
         routine,
         declared,
         Variables(
-            slots, len(function.arguments), routine.conflict, uncorrected, _trigger_rows(slots, trigger)
+            slots, len(function.arguments), routine.conflict, corrections, _trigger_rows(slots, trigger)
         ),
     )
 

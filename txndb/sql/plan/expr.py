@@ -134,7 +134,7 @@ class Call(Expr, frozen=True):
     never_null: bool = False
     """The result is not NULL unless an argument is. Strictness does not imply this: `j ->> 'k'` is strict."""
     is_unlike_stored: bool = False
-    """Whether the same call may have another value in a stored definition (`binder.scalar.revisions`)."""
+    """Whether the call may have another value in a statement than in a definition (`binder.scalar.revisions`)."""
 
     def children(self) -> tuple[Expr, ...]:
         return self.args

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, SqlError
-from txndb.sql.binder.definitions.restorer import restore
+from txndb.sql.binder.definitions.restorer import restore_as_statement
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, ColumnDesc, PublicationDesc, TableDesc, column_type
@@ -114,7 +114,9 @@ def row_filter(
     conditions = []
     for definition in filters:
         try:
-            conditions.append(binder.bind_condition(restore(catalog, definition, owner), "PUBLICATION WHERE"))
+            conditions.append(
+                binder.bind_condition(restore_as_statement(catalog, definition, owner), "PUBLICATION WHERE")
+            )
         except SqlError:
             if table.primary.id == table_of(catalog, table.id).primary.id:
                 raise

@@ -13,7 +13,7 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.scalar.calls import gives_whole_result
-from txndb.sql.binder.scalar.compat import as_written_before
+from txndb.sql.binder.scalar.corrections import with_corrections
 from txndb.sql.binder.scalar.domains import find_domain
 from txndb.sql.binder.scalar.fields import with_field
 from txndb.sql.binder.scalar.variables import TRANSITION, Variables, not_assigned
@@ -36,6 +36,7 @@ from txndb.sql.session.queries.streams import LockingStream
 from txndb.sql.session.statement_kinds import PLANNED
 from txndb.sql.types import format_text
 from txndb.sql.types.core import RECORD, UNKNOWN, VOID, SqlType, type_by_oid
+from txndb.sql.types.corrections import ALL_CORRECTIONS
 from txndb.sql.types.nested.records import Record, class_of, field_types, type_of_record
 from txndb.sql.types.representations import ValueKind
 
@@ -241,9 +242,11 @@ class Activation:
         answer = StatementOutcome(0, [], None)
         for node in self.call_stack.context.services.parsed(text):
             kind = "dynamic"
-            if (uncorrected := self.program.body.given.uncorrected) and isinstance(node, PLANNED):
-                kind = f"dynamic with uncorrected {uncorrected[0]}"
-                node = as_written_before(node, uncorrected)
+            if (corrections := self.program.body.given.corrections) < ALL_CORRECTIONS and isinstance(
+                node, PLANNED
+            ):
+                kind = f"dynamic with the corrections up to {corrections}"
+                node = with_corrections(node, corrections)
             for_cursor = reader.needs_cursor(node)
             source = Source(
                 text[node.pos - 1 : node.end],

@@ -14,7 +14,7 @@ from txndb.encoding.values import with_bounds
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.binder.definitions.restorer import restore
+from txndb.sql.binder.definitions.restorer import restore_as_statement
 from txndb.sql.binder.scalar.inline_subqueries import InlineQuery
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import bridged, is_bridged, on_new_stack, wait
@@ -42,6 +42,7 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.types import EvalContext
 from txndb.sql.types.core import TRIGGER, VOID, SqlType
+from txndb.sql.types.corrections import ALL_CORRECTIONS
 
 T = TypeVar("T")
 
@@ -253,8 +254,7 @@ class Routines:
             result,
             language="plpgsql",
             body=node.body.text,
-            is_corrected=True,
-            has_corrections_of_22=True,
+            last_correction=ALL_CORRECTIONS,
         )
         with located_in(node.body):
             body = self.call_stack.cached(None, lambda st: bind_body(st, function, RoutineCall(0, (), VOID)))
@@ -288,7 +288,9 @@ class Routines:
         def make(st: BindContext) -> Callable[[Row, Sequence[Datum], EvalContext], bool]:
             assert firing.trigger.when is not None
             use_type(st.catalog, row_type_of(firing.table).oid)
-            condition = bind_when(st, firing.table, restore(st.catalog, firing.trigger.when, firing.table))
+            condition = bind_when(
+                st, firing.table, restore_as_statement(st.catalog, firing.trigger.when, firing.table)
+            )
             return row_condition(Codegen({at: at for at in columns_of(condition)}, 0), (condition,))
 
         test = self.call_stack.cached(("when", firing.trigger.id), make)

@@ -47,6 +47,7 @@ async def ddl_context(
         session.env,
         run_plan,
         attempt,
+        services.old_formats,
     )
 
 

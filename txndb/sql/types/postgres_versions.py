@@ -57,7 +57,7 @@ class DatabaseVersions(msgspec.Struct, frozen=True):
     """The major versions of PostgreSQL as which a database computes the values that it stores."""
 
     function_version: int = POSTGRES_15.major
-    """It selects the results of built-in functions in stored definitions (`binder.scalar.revisions`)."""
+    """It selects how definitions read input and names, and the results of old ones (`binder.scalar.revisions`)."""
     stemmer_version: int = POSTGRES_15.major
     """It selects the stems of text search."""
     unaccent_version: int = POSTGRES_15.major

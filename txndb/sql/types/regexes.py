@@ -21,7 +21,7 @@ from typing import Final, NamedTuple, TypeAlias
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import pause, text_cache
-from txndb.sql.types.compat import UNCORRECTED
+from txndb.sql.types.corrections import UNCORRECTED
 from txndb.sql.types.lazy_regexes import LazyMatch, LazyPattern
 from txndb.sql.types.match_time import MOMENT_STEPS, all_matches, timed
 from txndb.text import regex

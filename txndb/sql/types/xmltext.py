@@ -21,8 +21,8 @@ from xml.parsers import expat
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import PART_BYTES, Progress, pause
-from txndb.sql.types.compat import UNCORRECTED
 from txndb.sql.types.context import EvalContext
+from txndb.sql.types.corrections import UNCORRECTED
 from txndb.sql.types.encodings import convert_from
 from txndb.sql.types.representations import Representation, ValueKind
 from txndb.sql.types.xmlnames import NameEscapes, escapes_for

@@ -152,7 +152,7 @@ async def _open(
     session: Session, archive: Archive, chain: list[Manifest], details: RestoreDetails
 ) -> _RestoreRun:
     restore = Restore(archive, chain, details.at)
-    source = await restore.read_catalog(session.services.virtual)
+    source = await restore.read_catalog(session.services.old_formats)
     return _RestoreRun(session, details, restore, source, chain[-1].target)
 
 

@@ -36,6 +36,7 @@ from txndb.sql.parse.column_names import output_name
 from txndb.sql.parse.walk import transform_tree
 from txndb.sql.types import EvalContext, parse_text
 from txndb.sql.types.core import SqlType, type_owner
+from txndb.sql.types.corrections import Correction
 
 T = TypeVar("T")
 POSITION_SHIFT: Final = 32
@@ -102,8 +103,8 @@ class Resolver:
         """For each call of a user-defined function: its id, and the type that each argument is cast to, if any."""
         self.members: dict[int, int] = {}
         """The id of the extension whose function or operator an expression uses."""
-        self.corrected: set[int] = set()
-        """The expressions that have their corrected meaning (`scalar.compat`)."""
+        self.corrected: dict[int, int] = {}
+        """The last `Correction` of each expression whose meaning depends on that (`scalar.corrections`)."""
         self.subquery_names: dict[int, str] = {}
         self.row_keys: set[int] = set()
         """The row constructors that are one key of a grouping set."""
@@ -207,7 +208,9 @@ class Resolver:
         stored = found or self._expression(syntax) or self._clause(syntax) or self._mirrored(syntax)
         if syntax.pos in self.row_keys:
             stored = node("row key", stored)
-        if syntax.pos in self.corrected:
+        if (corrections := self.corrected.get(syntax.pos, 0)) > Correction.ROWS_AND_XML:
+            stored = node("corrected", stored, corrections)
+        elif corrections:
             stored = node("corrected", stored)
         return node("member", self.members[syntax.pos], stored) if syntax.pos in self.members else stored
 

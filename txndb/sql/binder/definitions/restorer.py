@@ -30,6 +30,7 @@ from txndb.sql.large_values import paced
 from txndb.sql.parse import ast
 from txndb.sql.types import EvalContext, format_text
 from txndb.sql.types.core import USER_TYPES, format_type, type_by_oid, type_owner
+from txndb.sql.types.corrections import AS_STATEMENT, Correction
 
 _SCOPES = ("query", "select", "insert", "update", "delete", "merge")
 
@@ -41,9 +42,19 @@ class _NumericNames(CatalogNames):
         return None
 
 
-def restore(catalog: Catalog, definition: Definition, owner: Descriptor | None = None) -> Any:
-    """Return the syntax of a definition for the binder. `owner` is the table whose columns it reads, if any."""
-    return Restorer(catalog, owner).syntax(definition)
+def restore(
+    catalog: Catalog, definition: Definition, owner: Descriptor | None = None, corrections: int = 0
+) -> Any:
+    """Return the syntax of a definition for the binder. `owner` is the table whose columns it reads, if any.
+
+    Its expressions have the meaning with which they were stored, but at least these `corrections`.
+    """
+    return Restorer(catalog, owner, corrections).syntax(definition)
+
+
+def restore_as_statement(catalog: Catalog, definition: Definition, owner: Descriptor | None = None) -> Any:
+    """Return the syntax of a definition whose results are not stored, with the meaning that it has in a statement."""
+    return restore(catalog, definition, owner, AS_STATEMENT)
 
 
 def _unique(wanted: str, taken: Iterable[str]) -> str:
@@ -72,8 +83,9 @@ def _ranges(tree: Value) -> Iterator[tuple[Node, Node, Node]]:
 class Restorer:
     """Turns one stored definition back into a syntax tree. `printing.SqlRestorer` overrides how names are spelled."""
 
-    def __init__(self, catalog: Catalog, owner: Any) -> None:
+    def __init__(self, catalog: Catalog, owner: Any, corrections: int = 0) -> None:
         self.catalog = catalog
+        self._corrections = corrections
         self.owner = owner
         self._aliases: dict[Value, str] = {}
         self._taken: list[str] = []
@@ -164,14 +176,14 @@ class Restorer:
                 if tree.kind == "insert":
                     fields["column_positions"] = (0,) * len(fields["columns"])
         if issubclass(syntax, ast.Correctable):
-            fields["is_uncorrected"] = True
+            fields["corrections"] = self._corrections
         return syntax(**fields)
 
     def _row_key(self, row: Value) -> Any:
         return replace(self._load(row), has_key_word=True)
 
-    def _corrected(self, expression: Value) -> Any:
-        return replace(self._load(expression), is_uncorrected=False)
+    def _corrected(self, expression: Value, corrections: int = Correction.ROWS_AND_XML) -> Any:
+        return replace(self._load(expression), corrections=max(corrections, self._corrections))
 
     def _is_modified(self, cast: Any) -> bool:
         """Whether a cast only applies a type modifier or a domain to a constant that already has the base type."""

@@ -17,13 +17,14 @@ from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.modify.implication import implies
 from txndb.sql.binder.scalar.coerce import with_oids
 from txndb.sql.binder.scalar.collations import without_collate_clause
-from txndb.sql.binder.scalar.compat import as_written_now
+from txndb.sql.binder.scalar.corrections import with_corrections
 from txndb.sql.binder.scalar.expressions import ExprBinder
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.parse import ast
 from txndb.sql.plan.canonical import canonical, late_constants
 from txndb.sql.plan.expr import And, Const, Expr, columns_of, conjuncts
 from txndb.sql.types.core import BOOL
+from txndb.sql.types.corrections import ALL_CORRECTIONS
 
 
 class UniqueKey(NamedTuple):
@@ -90,8 +91,14 @@ def infer_arbiters(table: TableDesc, node: ast.OnConflict, named: ExprBinder, st
 def _bind_target(node: ast.OnConflict, binder: ExprBinder) -> UniqueKey:
     st = binder.st
     st.is_as_stored = True
-    keys = tuple(binder.bind_known(as_written_now(element.expr)) for element in node.elements)
-    where = binder.bind_condition(as_written_now(node.target_where), "WHERE") if node.target_where else None
+    keys = tuple(
+        binder.bind_known(with_corrections(element.expr, ALL_CORRECTIONS)) for element in node.elements
+    )
+    where = (
+        binder.bind_condition(with_corrections(node.target_where, ALL_CORRECTIONS), "WHERE")
+        if node.target_where
+        else None
+    )
     target = UniqueKey(keys, tuple(conjuncts(where))).mapped(lambda expr: with_oids(st, expr))
     st.is_as_stored = False
     return target
@@ -101,7 +108,7 @@ def _bind_index(table: TableDesc, index: IndexDesc, binder: ExprBinder) -> Uniqu
     def bind(position: int) -> Expr:
         column = table.column_at(position)
         if column.hidden and column.generated:
-            syntax = as_written_now(restore(binder.st.catalog, column.generated, table))
+            syntax = restore(binder.st.catalog, column.generated, table, ALL_CORRECTIONS)
             return with_oids(binder.st, binder.bind_known(syntax))
         return binder.bind_known(ast.ColumnRef((column.name,)))
 

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.definitions.resolver import list_node, type_node
-from txndb.sql.binder.definitions.restorer import restore
+from txndb.sql.binder.definitions.restorer import restore, restore_as_statement
 from txndb.sql.binder.modify.arbiters import Arbiters, ConditionalArbiter, infer_arbiters
 from txndb.sql.binder.modify.fk_relations import use_children, use_parents
 from txndb.sql.binder.modify.returning import Returning, bind_returning
@@ -144,7 +144,7 @@ def default_of(st: BindContext, column: ColumnDesc) -> Expr:
             return assign(st, Const(column_type(column), None), column)
     if default is None:
         return Const(column_type(column), None)
-    return bind_default(st, column, restore(st.catalog, default))
+    return bind_default(st, column, restore_as_statement(st.catalog, default))
 
 
 def bind_default(st: BindContext, column: ColumnDesc, expr: ast.Expr) -> Expr:
@@ -614,7 +614,10 @@ class DmlBinder:
             if c.is_computed_on_read and c.refuses_nulls
         ]
         found += [
-            (c.name, exprs.bind_condition(restore(self.st.catalog, c.expression, table), "CHECK"))
+            (
+                c.name,
+                exprs.bind_condition(restore_as_statement(self.st.catalog, c.expression, table), "CHECK"),
+            )
             for c in sorted(table.checks, key=lambda check: check.name)
             if c.enforced
         ]
@@ -650,9 +653,7 @@ class DmlBinder:
             (p, transform(expr, lambda e: made.get(positions[e.id]) if isinstance(e, Col) else None))
             for p, expr in bound
         ]
-        # Older nodes expect these values even for rows that are outside a partial index.
-        if not any(value.text for _, value in found):
-            bound = list(guarded_by_predicates(table, dict(bound)).items())
+        bound = list(guarded_by_predicates(table, dict(bound)).items())
         # During an index backfill, a row may still lack its values and move to a key that the backfill has passed.
         if assigned is None or not all(index.valid for index in table.indexes):
             return tuple(bound)

@@ -71,6 +71,7 @@ from txndb.sql.plan.logical import (
 )
 from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.core import BOOL, INT8, OID, XID, type_by_oid
+from txndb.sql.types.corrections import Correction
 from txndb.sql.types.representations import ValueKind
 
 
@@ -525,7 +526,11 @@ def _function(binder: BindsQueries, item: ast.FunctionRef, scope: Scope, lateral
         resolver.function_range(item.pos, scope.columns, results)
     has_rows = item.definitions or is_json_table(item) or results[0].kind == ValueKind.RECORD
     is_scalar = len(names) == 1 and not has_rows
-    if item.pos and isinstance(item.call, ast.FunctionCall) and item.call.is_uncorrected:
+    if (
+        item.pos
+        and isinstance(item.call, ast.FunctionCall)
+        and item.call.corrections < Correction.EXPRESSIONS
+    ):
         is_scalar = len(names) - item.ordinality == 1  # An index may hold this older routine's results.
     if is_scalar and not any(c.name == alias for c in scope.columns):
         # The whole-row value of a scalar function is the scalar itself.

@@ -15,7 +15,7 @@ from functools import partial
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.definitions.resolver import OWN_TABLE, name_stored_columns
-from txndb.sql.binder.definitions.restorer import restore
+from txndb.sql.binder.definitions.restorer import restore_as_statement
 from txndb.sql.binder.privileges import RelationPrivileges
 from txndb.sql.binder.query.system_columns import system_columns
 from txndb.sql.binder.query.views import inside_definition
@@ -73,7 +73,7 @@ class Policies:
                 f'policy "{policy.name}" for table "{name}" cannot be applied to a historical read',
                 detail=detail,
             )
-        node = restore(self._st.catalog, text, self._table)
+        node = restore_as_statement(self._st.catalog, text, self._table)
         if self._table.id in under_way and any(isinstance(part, ast.Query) for part in nodes_in(node)):
             raise sql_error(
                 SqlState.INVALID_OBJECT_DEFINITION,

@@ -46,12 +46,12 @@ class _Rows(NamedTuple):
 def bind_functions(exprs: ExprBinder, item: ast.FunctionRef) -> tuple[Logical, list[str], str, list[SqlType]]:
     """Bind a function or ROWS FROM item in FROM. Return its plan, column names, alias and result types."""
     st = exprs.st
-    was_restored = st.is_restored
-    st.is_restored = not item.call.pos
+    enclosing = st.expression
+    st.expression = item.call
     try:
         return _bind_functions(exprs, item)
     finally:
-        st.is_restored = was_restored
+        st.expression = enclosing
 
 
 def _bind_functions(

@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from txndb.sql.binder.definitions.restorer import restore
-from txndb.sql.binder.scalar.compat import with_corrected_row_tests
+from txndb.sql.binder.definitions.restorer import restore_as_statement
 from txndb.sql.binder.scalar.expressions import BindsQueries
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.acl.checker import AclChecker
@@ -20,7 +19,8 @@ from txndb.sql.plan.logical import Barrier, Logical
 
 
 def query_of_view(st: BindContext, view: ViewDesc) -> ast.Query:
-    return with_corrected_row_tests(restore(st.catalog, view.query))
+    query: ast.Query = restore_as_statement(st.catalog, view.query)
+    return query
 
 
 def bind_view(binder: BindsQueries, view: ViewDesc) -> Logical:

@@ -181,7 +181,13 @@ def _call(
     given = list(zip(found.places, found.args, args, strict=True))
     for at, argument in enumerate(function.arguments):
         if argument.default is not None and at not in found.places:
-            given.append((at, argument.type_oid, binder.bind(restore(st.catalog, argument.default))))
+            given.append(
+                (
+                    at,
+                    argument.type_oid,
+                    binder.bind(restore(st.catalog, argument.default, None, function.last_correction)),
+                )
+            )
     concrete = concrete_types([oid for _, oid, _ in given], [arg.type for *_, arg in given])
     inputs: list[Expr] = []
     for at, argument in enumerate(function.arguments):

@@ -109,7 +109,7 @@ def coerce(st: BindContext, expr: Expr, target: SqlType, context: Coercion, *, p
             target, tuple(coerce(st, item, inner, context, position=position) for item in expr.items)
         )
     if source.category == "S" and _has_fields(target) and not st.binds_definition:
-        # The fields give a unit only to the number in a literal. Stored constraints keep the meaning that they had.
+        # The fields give a unit only to the number in a literal. Stored values keep the meaning that they had.
         return coerce(st, coerce(st, expr, target.base, context, position=position), target, context)
     found = find_cast(source, target, context)
     if found is None and context == Coercion.EXPLICIT and is_user_range(source.oid):

@@ -15,7 +15,7 @@ from functools import partial
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.binder.definitions.restorer import restore
+from txndb.sql.binder.definitions.restorer import restore_as_statement
 from txndb.sql.binder.scalar.fields import all_fields, unless_null
 from txndb.sql.binder.scope import BindContext, BindsExprs, Scope
 from txndb.sql.catalog.definitions import node
@@ -100,7 +100,9 @@ def meets(st: BindContext, value: Expr, domain_id: int, binder: Callable[[Scope]
     if domain.not_null:
         tests.append(IsTest(BOOL, value, "NULL", True))
     for check in domain.checks:
-        condition = bind_check(st, restore(st.catalog, check.expression), value.type, binder, value)
+        condition = bind_check(
+            st, restore_as_statement(st.catalog, check.expression), value.type, binder, value
+        )
         tests.append(IsTest(BOOL, condition, "FALSE", True))
     return And(BOOL, tuple(tests)) if tests[1:] else tests[0]
 
@@ -115,7 +117,7 @@ def checked(st: BindContext, value: Expr, domain: TypeDesc, binder: Callable[[Sc
         return value
     operand = Operand(value.type)
     conditions = [
-        bind_check(st, restore(st.catalog, check.expression), value.type, binder, operand)
+        bind_check(st, restore_as_statement(st.catalog, check.expression), value.type, binder, operand)
         for check in domain.checks
     ]
     names = [check.name for check in domain.checks]

@@ -40,7 +40,7 @@ from txndb.sql.binder.scalar.collations import (
     sorted_value,
     with_derived_collation,
 )
-from txndb.sql.binder.scalar.compat import as_defined
+from txndb.sql.binder.scalar.corrections import as_defined
 from txndb.sql.binder.scalar.domains import constrained, domain_of, find_domain, meets
 from txndb.sql.binder.scalar.fields import (
     all_fields,
@@ -123,6 +123,7 @@ from txndb.sql.types.core import (
     element_of,
     row_type,
 )
+from txndb.sql.types.corrections import Correction
 from txndb.sql.types.ordering import compares, group_key
 from txndb.sql.types.representations import ValueKind
 
@@ -212,8 +213,8 @@ class ExprBinder:
             raise FeatureNotSupportedError(
                 f"{type(node).__name__} expressions are not supported", position=node.pos
             )
-        was_restored = st.is_restored
-        st.is_restored = not node.pos
+        enclosing = st.expression
+        st.expression = node
         try:
             bound = with_derived_collation(st, handler(self, node))
         except TxndbError as error:
@@ -221,7 +222,7 @@ class ExprBinder:
                 error.position = node.pos
             raise
         finally:
-            st.is_restored = was_restored
+            st.expression = enclosing
         if st.used_extension or (isinstance(node, ast.Qualifiable) and node.schema):
             fns.note_member(st, node)
             if isinstance(bound, Call) and bound.name in POPULATING:
@@ -383,7 +384,7 @@ class ExprBinder:
         if (
             node.op in PATTERN_SYMBOLS
             and CITEXT.oid in (value.type.oid, element)
-            and not self.st.corrects(node)
+            and not self.st.corrects(node, Correction.EXPRESSIONS)
         ):
             return coerce(self.st, value, array_of(TEXT) if element else TEXT, Coercion.IMPLICIT)
         return value
@@ -535,7 +536,7 @@ class ExprBinder:
 
     def _between(self, node: ast.Between) -> Expr:
         has_rows = any(_compares_fields(node.arg, bound) for bound in (node.low, node.high))
-        if has_rows and self.st.corrects(node):
+        if has_rows and self.st.corrects(node, Correction.ROWS_AND_XML):
             ranges = [self._row_range(node, node.low, node.high)]
             if node.symmetric:
                 ranges.append(self._row_range(node, node.high, node.low))
@@ -765,7 +766,9 @@ class ExprBinder:
             if not any(isinstance(item, ast.ArrayExpr) for item in items):
                 # Cast each item directly to the element type: ARRAY['1.5', 1]::numeric[] must not resolve to integer.
                 values = [self.bind(item) for item in items]
-                if any(map(self._is_subarray, items, values)) and self.st.corrects(node):
+                if any(map(self._is_subarray, items, values)) and self.st.corrects(
+                    node, Correction.EXPRESSIONS
+                ):
                     element = target
                 cast_items = (
                     coerce(self.st, one, element, Coercion.EXPLICIT, position=node.pos) for one in values
@@ -878,7 +881,8 @@ class ExprBinder:
             return None
         with suppress(SqlError):
             is_cast = self.function(name, [row]).type.name == name
-            if not is_cast or node.is_uncorrected:
+            # A stored call has been resolved to the cast already.
+            if not is_cast or node.oid or node.corrections < Correction.EXPRESSIONS:
                 return None
         if resolver := self.st.resolving(node):
             resolver.row_types[node.pos] = row.type

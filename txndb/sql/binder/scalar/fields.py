@@ -19,6 +19,7 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Case, Col, Const, Expr, IsTest, Let, MakeArray, Operand
 from txndb.sql.plan.logical import Logical, Project
 from txndb.sql.types.core import BOOL, RECORD, SqlType, row_type
+from txndb.sql.types.corrections import Correction
 from txndb.sql.types.nested.records import Record
 from txndb.sql.types.representations import ValueKind
 
@@ -96,7 +97,7 @@ def field_null_test(st: BindContext, node: ast.IsTest, field: Expr) -> Expr:
     An older definition tests the fields of such a field instead (`compat`).
     """
     is_constructor = isinstance(field, MakeArray) and field.type.oid == RECORD.oid
-    if is_constructor and not st.corrects(node):
+    if is_constructor and not st.corrects(node, Correction.ROWS_AND_XML):
         return row_null_test(field, node.negated)
     return IsTest(BOOL, field, "NULL", node.negated)
 

@@ -25,7 +25,7 @@ from txndb.sql.binder.scalar.collations import (
     under_collation,
     with_derived_collation,
 )
-from txndb.sql.binder.scalar.compat import as_defined
+from txndb.sql.binder.scalar.corrections import as_defined
 from txndb.sql.binder.scalar.revisions import revised, with_bound_semantics, with_national_type
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import role_name

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.scalar.coerce import coerce
-from txndb.sql.binder.scalar.compat import as_defined
+from txndb.sql.binder.scalar.corrections import as_defined
 from txndb.sql.binder.scalar.json_syntax import (
     Clauses,
     Target,
@@ -49,6 +49,7 @@ from txndb.sql.plan.expr import (
 )
 from txndb.sql.types.casts import Coercion, find_cast
 from txndb.sql.types.core import BOOL, INT4, JSONB, JSONPATH, RECORD, TEXT, UNKNOWN
+from txndb.sql.types.corrections import Correction
 from txndb.sql.types.json.pathtext import has_datetime_methods
 from txndb.sql.types.json.text import canonical
 
@@ -180,7 +181,11 @@ def bind_query_function(binder: BindsExprs, call: ast.FunctionCall) -> Expr:
         )
     target = returning(binder.st, clauses, _RESULTS[name])
     function = query_function(name, target, clauses)
-    if name == "json_value" and has_constrained_text(binder, target) and binder.st.corrects(call):
+    if (
+        name == "json_value"
+        and has_constrained_text(binder, target)
+        and binder.st.corrects(call, Correction.EXPRESSIONS)
+    ):
         function = replace(function, keeps_json_text=True)
     document = bind_document(binder, document_node, JSONB)
     path = _bind_path(binder, path_node)

@@ -1,11 +1,12 @@
 """Chooses between the results of PostgreSQL 15 and 18, for the built-ins whose results differ (`Revision`).
 
 Invariants:
-1. A statement has the results of 18. A stored definition follows the option FUNCTION_VERSION of its database, and
-   so computes the same value in every session.
-2. The body of an immutable routine, or of one that a stored definition calls, counts as a stored definition.
-3. A call whose value may differ from that of the same call in a stored definition has `Call.is_unlike_stored`. It then
-   matches no index expression and no partition key.
+1. A statement has the results of 18, and so does a definition that has `Correction.RESULTS_OF_18`. Any other follows
+   the option FUNCTION_VERSION of its database. All stored definitions read their input as that version does.
+2. The body of an immutable routine, or of one that a stored definition calls, counts as a stored definition. Views,
+   policies, defaults and checks count as statements.
+3. If a call may have another value in a statement than in a stored definition, one of the two has
+   `Call.is_unlike_stored`. The statement's call then matches no index expression and no partition key.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from msgspec.structs import replace
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.functions.definition import Function, Implementation, RevisionScope
+from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Const, Expr, Untyped
 from txndb.sql.types.casts import Cast
 from txndb.sql.types.context import EvalContext, Semantics, call_as_stored
@@ -35,6 +37,7 @@ from txndb.sql.types.core import (
     SqlType,
     element_of,
 )
+from txndb.sql.types.corrections import Correction
 from txndb.sql.types.postgres_versions import BY_MAJOR, PostgresVersion
 from txndb.sql.types.textio import text_parser
 
@@ -52,20 +55,23 @@ def revised(st: BindContext, function: Function, args: Sequence[Expr]) -> tuple[
     decisive = args[revision.argument]
     if revision.concerns and isinstance(decisive, Const) and not revision.concerns(decisive.value or ""):
         return function, False
-    semantics = st.context.semantics
+    is_stored = st.binds_definition or st.context.semantics.is_stored
     match revision.scope:
         case RevisionScope.RESULTS:
-            is_revised_if_stored = revision.is_in(stored_version(st))
+            is_revised = revision.is_in(stored_version(st)) or _has_results_of_18(st, is_stored=is_stored)
+            is_unlike_stored = not is_revised
         case RevisionScope.ERRORS:
-            is_revised_if_stored = True
+            is_revised = st.binds_definition or revision.is_in(st.context.semantics.postgres)
+            is_unlike_stored = False
         case RevisionScope.SESSION:
-            is_revised_if_stored = False
-    if st.binds_definition or (semantics.is_stored and revision.scope is RevisionScope.SESSION):
-        is_revised = is_revised_if_stored
-    else:
-        is_revised = revision.is_in(semantics.postgres)
-    is_unlike_stored = is_revised != is_revised_if_stored and revision.scope is not RevisionScope.ERRORS
+            is_revised = is_unlike_stored = not is_stored
     return (function.revised_form() if is_revised else function), is_unlike_stored
+
+
+def _has_results_of_18(st: BindContext, *, is_stored: bool) -> bool:
+    if isinstance(st.expression, ast.Correctable):
+        return st.corrects(st.expression, Correction.RESULTS_OF_18)
+    return not is_stored
 
 
 def with_bound_semantics(st: BindContext, fn: Implementation) -> Implementation:

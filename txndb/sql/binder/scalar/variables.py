@@ -25,6 +25,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in, transform_tree
 from txndb.sql.plan.expr import Call, Const, Expr, Param
 from txndb.sql.types.core import OID, RECORD
+from txndb.sql.types.corrections import ALL_CORRECTIONS
 from txndb.sql.types.representations import ValueKind
 
 Slots = Mapping[tuple[str, ...], int]
@@ -39,19 +40,6 @@ It starts with a space, so that no unquoted name can match it.
 """
 
 
-Uncorrected = tuple[type[ast.Correctable] | str, ...]
-"""Kinds of expressions, each given by its class of syntax or by the name of its function."""
-
-
-def with_older_meaning(kinds: Uncorrected, node: ast.Node) -> ast.Node:
-    """Mark a node of a routine's syntax as uncorrected if it is of one of these kinds."""
-    if not isinstance(node, ast.Correctable):
-        return node
-    name = node.name[-1] if isinstance(node, ast.FunctionCall) else None
-    is_older = any(kind == name if isinstance(kind, str) else isinstance(node, kind) for kind in kinds)
-    return replace(node, is_uncorrected=True) if is_older else node
-
-
 class Variables(msgspec.Struct, frozen=True):
     """The variables that one statement sees."""
 
@@ -60,8 +48,8 @@ class Variables(msgspec.Struct, frozen=True):
     """The number of variables that can also be referenced as $1, $2 …"""
     conflict: str = "use_column"
     """How a name that matches both a variable and a column resolves: "use_column", "use_variable" or "error"."""
-    uncorrected: Uncorrected = ()
-    """The kinds of expressions that keep the results which they had when the routine was stored (`compat`)."""
+    corrections: int = ALL_CORRECTIONS
+    """The last `Correction` that the routine's expressions have."""
     trigger_rows: tuple[tuple[int, int | None], ...] = ()
     """The slots of NEW and OLD, each with the slot of its table's oid, or with None if the row is not stored."""
 
@@ -143,8 +131,8 @@ class Variables(msgspec.Struct, frozen=True):
                     return replace(
                         node, targets=tuple(replace(t, expr=e) for t in node.targets for e in fields(t.expr))
                     )
-                case ast.Correctable() if (older := with_older_meaning(self.uncorrected, node)) is not node:
-                    return older
+                case ast.Correctable() if node.corrections > self.corrections:
+                    return replace(node, corrections=self.corrections)
                 case ast.Values():
                     return replace(
                         node, rows=tuple(tuple(e for item in r for e in fields(item)) for r in node.rows)

@@ -104,9 +104,9 @@ async def store_routine(c: DdlContext, made: FunctionDesc, *, or_replace: bool) 
     """Store a routine under a new id, or under the id of the routine that it replaces."""
     old = _same_signature(c, made)
     if old is not None and old.body == made.body:  # The same body keeps its results.
-        made = replace(made, is_corrected=old.is_corrected, has_corrections_of_22=old.has_corrections_of_22)
+        made = made.with_corrections(old.corrections)
     else:
-        made = replace(made, is_corrected=True, has_corrections_of_22=True)
+        made = made.with_corrections(c.catalog.corrections_of(made.database_id, c.kv.version_in_use))
     if old is not None:
         if not or_replace:
             raise sql_error(
@@ -300,6 +300,7 @@ def _check_body(c: DdlContext, function: FunctionDesc, old: FunctionDesc | None)
         body = define_body(st, function, function.body)
         if old is not None and old.sql_body is not None and _is_same_body(c, old.sql_body, body):
             body = old.sql_body  # The same body keeps its results.
+            function = function.with_corrections(old.corrections)
         c.apply([replace(function, body="", sql_body=body)])
     types = plan_sql_body(st, function, statements)
     if function.result.type_oid != VOID.oid:

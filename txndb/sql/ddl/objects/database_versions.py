@@ -19,7 +19,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.functions.definition import Function, RevisionScope
 from txndb.sql.functions.registry import FUNCTIONS, OPERATORS
 from txndb.sql.types.core import TSQUERY, TSVECTOR
-from txndb.sql.types.postgres_versions import BY_MAJOR, NEWEST_VERSIONS, DatabaseVersions
+from txndb.sql.types.postgres_versions import BY_MAJOR, NEWEST_VERSIONS, POSTGRES_15, DatabaseVersions
 
 VERSION_OPTIONS: Final = frozenset(DatabaseVersions.__struct_fields__)
 
@@ -41,6 +41,15 @@ def changed_versions(c: DdlContext, database: DatabaseDesc, given: Mapping[str, 
             hint="Restore a dump into a new database, and compute its stored tsvector values again.",
         )
     return versions
+
+
+def with_versions(
+    database: DatabaseDesc, versions: DatabaseVersions, given: Mapping[str, str], origin: DatabaseDesc | None
+) -> DatabaseDesc:
+    """Return a database with these versions, which come from the options `given` or else from `origin`."""
+    is_asked_for = "function_version" in given or (origin is not None and origin.asks_for_results_of_15)
+    is_15 = versions.function_version == POSTGRES_15.major
+    return replace(database, versions=versions, asks_for_results_of_15=is_asked_for and is_15)
 
 
 def _with_options(versions: DatabaseVersions, given: Mapping[str, str]) -> DatabaseVersions:

@@ -13,15 +13,18 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import DatabaseDesc, ExtensionDesc, copied, recorded
 from txndb.sql.catalog.large_objects import LargeObjectStore
 from txndb.sql.catalog.parameters import boolean, locale_encoding
-from txndb.sql.catalog.store import read_version
 from txndb.sql.catalog.tablespaces import REFERENCE_TABLESPACE
 from txndb.sql.catalog.templates import BUILT_IN_TEMPLATES, TEMPLATE0, TEMPLATE1, TemplateSnapshot
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.catalog.without_effect import warning
-from txndb.sql.ddl.compat import load_resolved
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.objects.collations import builtin_locale
-from txndb.sql.ddl.objects.database_versions import VERSION_OPTIONS, changed_versions, new_versions
+from txndb.sql.ddl.objects.database_versions import (
+    VERSION_OPTIONS,
+    changed_versions,
+    new_versions,
+    with_versions,
+)
 from txndb.sql.ddl.options import given_options, record
 from txndb.sql.ddl.placement.colocation import named_group
 from txndb.sql.ddl.role_names import find_role
@@ -81,7 +84,7 @@ async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
     if "oid" in given:
         c.warn(warning("definitions", "oid", "OID"))
     made = _with_access(_with_locale(c, DatabaseDesc(await c.new_oid(), node.name, role.id), given), given)
-    made = replace(made, versions=new_versions(c, template, given))
+    made = with_versions(made, new_versions(c, template, given), given, template)
     if template is None:
         c.apply([made])
     else:
@@ -94,7 +97,7 @@ async def _create_from_template(
 ) -> None:
     """Create a database that is still empty, and take the snapshot from which the caller fills it."""
     view = c.kv.snapshot()
-    loaded = await load_resolved(c.virtual, view, await read_version(view), c.catalog.tracking(None))
+    loaded = await c.read_catalog(view, c.catalog.tracking(None))
     catalog = loaded.tracking(None)
     if catalog.by_id(template.id) != template:
         raise RetryError("the catalog changed while the statement ran").with_cause(RetryCause.SCHEMA_CHANGE)
@@ -257,7 +260,7 @@ async def alter_database(c: DdlContext, node: ast.AlterDatabase) -> str:
     c.acl_checker.must_own(database)
     if database.id == c.info.database_id and boolean(given.get("allow_connections", "")) is False:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "cannot disallow connections for current database")
-    database = replace(database, versions=changed_versions(c, database, given))
+    database = with_versions(database, changed_versions(c, database, given), given, database)
     c.apply([_with_access(database, given)])
     return "ALTER DATABASE"
 

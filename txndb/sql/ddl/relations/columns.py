@@ -31,6 +31,7 @@ from txndb.sql.ddl.expressions.definitions import (
     bind_generated,
     define_generated,
     define_new_default,
+    syntax_of,
     unlocated,
     value_binder,
     with_drafts_defined,
@@ -93,10 +94,9 @@ async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> 
     source = next((g.expr for g in definition.constraints if isinstance(g, ast.Generated) and g.expr), None)
     default: Expr | None
     if source is not None:
-        default = bind_generated(c.statement(), table, column, source)
-        default = None if column.is_computed_on_read else default
-        each = not column.is_computed_on_read
         column = replace(column, generated=define_generated(c.statement(), table, column, source))
+        default = None if column.is_computed_on_read else _stored_value(c, table, column)
+        each = not column.is_computed_on_read
     else:
         if isinstance(column.default, Draft):
             with unlocated():
@@ -386,10 +386,15 @@ async def set_expression(c: DdlContext, table: TableDesc, action: ast.SetExpress
         return await _with_expression(c, table, column, action.expr)
 
 
+def _stored_value(c: DdlContext, table: TableDesc, column: ColumnDesc) -> Expr:
+    """Bind a generated column as it is stored, which may lack corrections that the statement's text would have."""
+    return bind_generated(c.statement(), table, column, syntax_of(c.catalog, column.generated, table))
+
+
 async def _with_expression(c: DdlContext, table: TableDesc, column: ColumnDesc, expr: ast.Expr) -> TableDesc:
     column = replace(column, generated=define_generated(c.statement(), table, column, expr))
     if not column.is_computed_on_read:
-        value = bind_generated(c.statement(), table, column, expr)
+        value = _stored_value(c, table, column)
         return await _check_changed_values(c, await _rewrite(c, table, column, value), column, rewrites=True)
     if publications_of(c.catalog, table):  # A row filter would be applied to changes from before this one.
         message = (

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.binder.definitions.restorer import restore
+from txndb.sql.binder.definitions.restorer import restore_as_statement
 from txndb.sql.catalog.dependencies import Address, Part
 from txndb.sql.catalog.descriptors import (
     CheckDesc,
@@ -82,7 +82,7 @@ async def _add_check(c: DdlContext, table: TableDesc, node: ast.Check) -> TableD
 def violation_of(c: DdlContext, table: TableDesc, check: CheckDesc) -> Batch:
     """Compile a function `(rows, p, ctx) -> rows` that returns the rows that violate a CHECK."""
     condition = value_binder(c.statement(), table).bind_condition(
-        restore(c.catalog, check.expression, table), "CHECK"
+        restore_as_statement(c.catalog, check.expression, table), "CHECK"
     )
     gen = row_codegen(table)
     made: Batch = gen.function("rows, p, ctx", f"[r for r in rows if {gen.falsity(condition)}]")

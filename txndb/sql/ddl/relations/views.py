@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.binder.definitions.restorer import restore
+from txndb.sql.binder.definitions.restorer import restore_as_statement
 from txndb.sql.binder.modify.targets import DmlTarget
 from txndb.sql.binder.query.queries import QueryBinder
 from txndb.sql.binder.scope import Scope, must_be_here, target_schema_id
@@ -53,7 +53,7 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
     name = node.name.name
     st = c.statement()
     query = define_query(st, node.query)
-    plan, names = QueryBinder(st).bind_query(restore(c.catalog, query), Scope())
+    plan, names = QueryBinder(st).bind_query(restore_as_statement(c.catalog, query), Scope())
     columns = _columns(c, names, [column.type for column in plan.columns], node.columns, "CREATE VIEW")
     columns = [
         replace(column, domain_id=st.domains.get(output.id, 0))
@@ -196,7 +196,7 @@ async def _create_materialized(c: DdlContext, node: ast.CreateView) -> str:
     made = await _make(c, schema_id, node, node.query, "CREATE MATERIALIZED VIEW")
     if made is None:
         return "CREATE MATERIALIZED VIEW"
-    count = await _fill(c, made, restore(c.catalog, query)) if node.with_data else 0
+    count = await _fill(c, made, restore_as_statement(c.catalog, query)) if node.with_data else 0
     c.apply([replace(made, query=query, populated=node.with_data)])
     return f"SELECT {count}" if node.with_data else "CREATE MATERIALIZED VIEW"
 
@@ -212,7 +212,7 @@ async def refresh(c: DdlContext, node: ast.Refresh) -> str:
     c.apply([empty])
     if node.with_data:
         assert found.query is not None
-        query = restore(c.catalog, found.query)
+        query = restore_as_statement(c.catalog, found.query)
         info = c.info
         c.info = replace(c.info, role_id=found.owner_id)
         try:

@@ -10,7 +10,7 @@ import msgspec
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import SequenceDesc
-from txndb.sql.executor.sequences import compat
+from txndb.sql.executor.sequences import old_counter
 
 SHARES: Final = 16
 """A block takes at most 1/SHARES of the remaining values, so that other nodes still get some."""
@@ -32,7 +32,7 @@ class Counter(msgspec.Struct, frozen=True):
         stored = msgspec.msgpack.decode(data)
         if isinstance(stored, dict):
             return msgspec.convert(stored, Counter)
-        return Counter(*compat.from_old_counter(sequence, stored), holders=tuple(members()))
+        return Counter(*old_counter.from_old_counter(sequence, stored), holders=tuple(members()))
 
     def encode(self) -> bytes:
         fields = msgspec.structs.asdict(self)

@@ -8,6 +8,8 @@ from typing import Literal as Lit
 
 import msgspec
 
+from txndb.sql.types.corrections import ALL_CORRECTIONS
+
 
 class Node(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     """Base of all nodes."""
@@ -30,7 +32,7 @@ class Node(msgspec.Struct, frozen=True, eq=False, kw_only=True):
         )
 
 
-_NOT_COMPARED = ("pos", "end", "is_uncorrected", "has_key_word")
+_NOT_COMPARED = ("pos", "end", "corrections", "has_key_word")
 BUILT_IN = -1
 
 
@@ -172,9 +174,10 @@ class Unary(Expr, frozen=True, eq=False):
 
 
 class Correctable(Expr, frozen=True, eq=False, kw_only=True):
-    """An expression whose meaning may depend on when its definition was stored (`binder.scalar.compat`)."""
+    """An expression whose meaning may depend on when its definition was stored (`binder.scalar.corrections`)."""
 
-    is_uncorrected: bool = False
+    corrections: int = ALL_CORRECTIONS
+    """The last `Correction` that the expression has."""
 
 
 class Qualifiable(Correctable, frozen=True, eq=False, kw_only=True):

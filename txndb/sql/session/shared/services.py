@@ -22,6 +22,7 @@ from txndb.sql.catalog.leases import CatalogLeases
 from txndb.sql.catalog.plan_cache import PlanCache
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import VirtualSchemas
+from txndb.sql.ddl.context import OldFormats
 from txndb.sql.executor.references.cache import ReferenceCache
 from txndb.sql.executor.sequences.cache import SequenceCache
 from txndb.sql.executor.sequences.functions import sequence_functions
@@ -199,7 +200,8 @@ class SqlServices:
         """Runs the long searches of regular expressions."""
         self.columnar = ColumnarCopies()
         self.feed: ChangeFeed
-        """The node sets this before the first session."""
+        self.old_formats: OldFormats
+        """The node sets these two before the first session."""
         self.settings = {
             "max_connections": str(kv.limits.connections),
             "max_wal_senders": str(kv.limits.connections),
@@ -231,10 +233,6 @@ class SqlServices:
         self.orphaned_counters = OrphanedCounters(kv)
         self._taken_sessions: set[int] = set()
         """The numbers of the sessions that were open when `last_session` last wrapped around."""
-        self.has_unique_oids: set[int] = set()
-        """The ids of the databases that this process has checked for the colliding oids of older releases."""
-        self.checking_oids: list[int] = []
-        """The database's id for each such check that is running."""
         self.swept: set[int] = set()
         """The ids of the databases in which this process has already dropped the temporary tables left from before the
         node restarted.
@@ -291,7 +289,6 @@ class SqlServices:
         self.references.forget_dropped(catalog.descriptors)
         database_ids = {database.id for database in catalog.tracking(None).databases()}
         self.swept &= database_ids
-        self.has_unique_oids &= database_ids
         self.statements.keep_databases(database_ids)
 
     def parsed(self, sql: str) -> list[ast.Statement]:

@@ -19,8 +19,8 @@ from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.large_values import FEW_PARTS, PART_BYTES, Progress, paced, pause
-from txndb.sql.types.compat import UNCORRECTED
 from txndb.sql.types.context import EvalContext
+from txndb.sql.types.corrections import UNCORRECTED
 from txndb.sql.types.json import pathtimes
 from txndb.sql.types.json.pathcasts import CONVERSIONS, convert
 from txndb.sql.types.json.pathtext import DATETIME_METHODS, Node, like_regex, parse

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import text_cache
-from txndb.sql.types.compat import UNCORRECTED
+from txndb.sql.types.corrections import UNCORRECTED
 from txndb.sql.types.numeric import decimals
 from txndb.text.deferred_pattern import DeferredPattern
 

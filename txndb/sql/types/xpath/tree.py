@@ -17,7 +17,7 @@ import msgspec
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import CACHED_LENGTH_MAX, converted, joined, paced, pause, text_cache
-from txndb.sql.types.compat import UNCORRECTED
+from txndb.sql.types.corrections import UNCORRECTED
 from txndb.sql.types.xmlnames import NameEscapes
 from txndb.sql.types.xmltext import MalformedError, Reader, read_with_all_names
 

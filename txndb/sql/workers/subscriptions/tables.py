@@ -9,7 +9,6 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.ddl.compat import store_changes
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.objects.collations import record_collation_versions
 from txndb.sql.executor.table import table_codec
@@ -61,5 +60,5 @@ async def check_empty(view: ReadView, catalog: Catalog, table: TableDesc) -> Non
 def install_new_storage(block: Block, c: DdlContext) -> None:
     """Finish a change that has given tables new index ids."""
     record_collation_versions(c, c.x.catalog)
-    store_changes(c, c.x.catalog)
+    c.old_formats.after_ddl(c, c.x.catalog)
     block.catalog_use.set_catalog(c.catalog)

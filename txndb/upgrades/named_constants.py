@@ -14,7 +14,6 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from txndb.errors import SqlError
-from txndb.releases.versions import Since
 from txndb.sql.catalog.definitions import Definition, Node, node, transformed
 from txndb.sql.catalog.dependencies import STORED_WITHOUT_OID, with_definitions
 from txndb.sql.catalog.descriptors import Descriptor, TableDesc
@@ -35,7 +34,7 @@ class _Constant(NamedTuple):
 def follow_renames(c: DdlContext, before: Catalog) -> None:
     """Store the oid in each constant that has none, if the statement has changed what its name refers to."""
     owners = c.catalog.tracking(None).dependents(STORED_WITHOUT_OID)
-    if not owners or c.kv.version_in_use < Since.STABLE_OIDS:
+    if not owners:
         return
     if not any(_is_renamed(was, now) for was, now in c.changes_since(before) if was and now):
         return

@@ -1,0 +1,123 @@
+"""Runs the steps of an upgrade for one node, as the catalogs that it loads show a need for them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from txndb.errors import TxndbError, log_if_internal
+from txndb.releases.versions import Since
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.virtual import SessionInfo
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.session.shared.services import SqlServices
+from txndb.upgrades import correction_job, texts
+from txndb.upgrades.colliding_oids import OidRepair
+from txndb.upgrades.maintenance import change_catalog
+from txndb.upgrades.named_constants import follow_renames
+from txndb.upgrades.outdated import Findings, Outdated, Survey
+
+ROUND_US: Final = 3_000_000
+"""The least pause between two surveys of the catalog."""
+REFRESH_US: Final = 15_000_000
+"""How often a node that has reported something reads the catalog again. An idle node would otherwise see no change."""
+_NAMED_MAX: Final = 8
+
+
+class Upgrades:
+    """The `OldFormats` of a node. Every node surveys its catalog, but only the leader of range 1 changes anything."""
+
+    def __init__(
+        self, services: SqlServices, monotonic_us: Callable[[], int], is_in_charge: Callable[[], bool]
+    ) -> None:
+        self._services = services
+        self._monotonic_us = monotonic_us
+        self._is_in_charge = is_in_charge
+        self._oid_repair = OidRepair(services)
+        self._newest = Catalog(0, ())
+        self._survey = Survey(services.virtual)
+        self._findings = Findings([], [])
+        self._troubles: dict[str, str] = {}
+        self._last_round_us = -REFRESH_US
+        self._is_running = False
+
+    async def resolve(self, loaded: Catalog, known: Catalog | None = None) -> Catalog:
+        return await texts.resolve_catalog(self._services.virtual, loaded, known)
+
+    def after_ddl(self, c: DdlContext, before: Catalog) -> None:
+        follow_renames(c, before)
+        if texts.are_left(c.catalog) or texts.are_left(before):
+            texts.convert(c)
+
+    def on_catalog(self, catalog: Catalog) -> None:
+        """Note a committed catalog that the node has loaded."""
+        if catalog.version > self._newest.version:
+            self._newest = catalog
+
+    async def before_session(self, info: SessionInfo) -> None:
+        is_dump = info.application_name == "pg_dump"
+        await self._oid_repair.before_session(self._newest, info.database_id, is_dump=is_dump)
+
+    def on_time(self) -> None:
+        """Start a round if one is due. The node calls this about once a second."""
+        has_news = self._newest.version > self._survey.catalog.version
+        is_unfinished = any(self._findings) or texts.are_left(self._newest)
+        may_begin = (
+            self._findings.correctable and self._may_correct() and not self._troubles.get("corrections")
+        )
+        pause_us = ROUND_US if has_news or may_begin else REFRESH_US
+        is_due = (has_news or is_unfinished) and self._monotonic_us() >= self._last_round_us + pause_us
+        if is_due and not self._is_running:
+            self._is_running = True
+            self._services.host.spawn(self._run_guarded(reloads=not has_news), "upgrade")
+
+    async def _run_guarded(self, *, reloads: bool) -> None:
+        try:
+            await self.run_round(reloads=reloads)
+        except TxndbError as error:
+            log_if_internal(error)  # The next round tries again.
+        finally:
+            self._last_round_us = self._monotonic_us()
+            self._is_running = False
+
+    async def run_round(self, *, reloads: bool = True) -> None:
+        services = self._services
+        if reloads:
+            self.on_catalog((await services.leases.acquire_at(services.kv.snapshot())).catalog)
+        self._findings = await self._survey.advance(self._newest)
+        self._troubles = self._describe_findings()
+        if not self._is_in_charge():
+            return
+        if texts.are_left(self._newest):
+            await change_catalog(services, "upgrade", _convert_texts)
+        if self._findings.correctable and self._may_correct():
+            await correction_job.start_if_due(services)
+
+    def _may_correct(self) -> bool:
+        return self._services.kv.version_in_use >= Since.CORRECTION_JOBS
+
+    def troubles(self) -> dict[str, str]:
+        """Return the health warnings by their names."""
+        return dict(self._troubles)
+
+    def _describe_findings(self) -> dict[str, str]:
+        troubles = {}
+        if self._findings.kept:
+            troubles["old results"] = (
+                f"these may keep the wrong results of an earlier release: {self._names(self._findings.kept)}; "
+                "define them again, with any routines that they call"
+            )
+        if self._findings.correctable and self._may_correct():
+            troubles["corrections"] = (
+                f"these are not corrected yet: {self._names(self._findings.correctable)}; "
+                "SHOW JOBS has the progress or the error"
+            )
+        return troubles
+
+    def _names(self, outdated: list[Outdated]) -> str:
+        names = ", ".join(one.describe(self._survey.catalog) for one in outdated[:_NAMED_MAX])
+        return names + (f" and {len(outdated) - _NAMED_MAX} more" if len(outdated) > _NAMED_MAX else "")
+
+
+async def _convert_texts(c: DdlContext) -> None:
+    texts.convert(c)
