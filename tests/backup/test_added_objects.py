@@ -29,10 +29,10 @@ def test_added_objects_are_restored_under_new_ids(one, other, tmp_path, target, 
     assert code(other, "DROP TEXT SEARCH DICTIONARY d") == "2BP01"
 
 
-def test_users_types_named_point_and_cube_take_precedence(one):
+def test_users_type_named_point_needs_its_schema_but_one_named_cube_does_not(one):
     one.execute("CREATE TYPE point AS (x int, y int); CREATE TYPE cube AS ENUM ('a')")
-    query = "SELECT ('(1,2)'::point).y, 'a'::cube::text, 'point'::regtype::oid > 600, 600::regtype::text"
-    assert rows(one, query) == [(2, "a", True, "pg_catalog.point")]
+    query = "SELECT ('(1,2)'::public.point).y, 'a'::cube::text, 'point'::regtype::oid, 'public.point'::regtype::text"
+    assert rows(one, query) == [(2, "a", 600, "public.point")]
 
 
 def test_only_a_superuser_restores_a_search_object_into_pg_catalog(one):

@@ -22,16 +22,20 @@ WRITE = "UPDATE accounts SET balance = balance + 1"
 CREATE = "CREATE TABLE accounts (id INT PRIMARY KEY, balance INT); INSERT INTO accounts VALUES (1, 100)"
 OUTLAST_WARNING = "SELECT pg_sleep(1.6)"
 """A wait that has lasted for this statement has had its warning, if one is due."""
+ON_REQUEST = {"txndb.reader_yield_after": "0"}
 VARIANT = "The gate makes the same check with another statement."
 BREADTH = pytest.mark.breadth(reason=VARIANT)
 
 
 @pytest.fixture
 def pair(embedded: Connect) -> Iterator[tuple[txndb.Connection, txndb.Connection]]:
-    """Yield a connection without autocommit and one with it."""
-    with closing(embedded()) as first, embedded(autocommit=True) as second:
-        second.execute(f"DROP TABLE IF EXISTS accounts; {CREATE}")
-        yield first, second
+    """Yield a connection without autocommit and one with it. Readers yield only if they are asked to."""
+    with embedded(autocommit=True) as admin:
+        admin.execute("ALTER ROLE root SET txndb.reader_yield_after = 0")
+        with closing(embedded()) as first, embedded(autocommit=True) as second:
+            second.execute(f"DROP TABLE IF EXISTS accounts; {CREATE}")
+            yield first, second
+        admin.execute("ALTER ROLE root RESET txndb.reader_yield_after")
 
 
 def test_reader_yields_with_a_warning_and_cannot_lose_the_update(pair) -> None:
@@ -171,7 +175,7 @@ def test_reader_yields_to_its_own_task_or_after_its_task_has_ended_but_not_to_an
             await own.execute("UPDATE accounts SET balance = balance * 2")
 
     async def main() -> None:
-        async with await aio.connect() as reader, await reader.clone() as writer:
+        async with await aio.connect(options=ON_REQUEST) as reader, await reader.clone() as writer:
             writer.autocommit = True
             await writer.execute(CREATE)
             has_read = asyncio.Event()
@@ -191,7 +195,7 @@ def test_reader_yields_to_its_own_task_or_after_its_task_has_ended_but_not_to_an
 
 def test_sqlalchemy_reader_yields_and_the_warning_points_to_the_program() -> None:
     sqlalchemy = pytest.importorskip("sqlalchemy")
-    engine = sqlalchemy.create_engine("txndb://")
+    engine = sqlalchemy.create_engine("txndb://", connect_args={"options": ON_REQUEST})
     with engine.connect() as reader, engine.connect() as writer:
         writer.exec_driver_sql(CREATE)
         writer.commit()

@@ -260,7 +260,7 @@ def test_backslash_df_and_dx_list_functions_and_extensions(run):
     assert output.splitlines()[1::2] == [
         "public,twice,integer,n integer,func",
         "pg_catalog,chr,text,integer,func",
-        "citext,1.6,public,data type for case-insensitive character strings",
+        "citext,1.8,public,data type for case-insensitive character strings",
     ]
 
 

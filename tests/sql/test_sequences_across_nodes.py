@@ -1,4 +1,4 @@
-"""Tests of sequences on a three-node cluster, where each node caches its own block of sequence values.
+"""Tests of sequences on a three-node cluster with unordered sequences, where each node caches its own block of values.
 
 setval(), RESTART and other forms of ALTER SEQUENCE must invalidate the cached values on every node.
 """
@@ -18,7 +18,7 @@ NEXT = "SELECT nextval('s')"
 
 @pytest.fixture(scope="module")
 def world():
-    with SimulatedCluster() as made:
+    with SimulatedCluster(settings={"txndb.ordered_sequences": "off"}) as made:
         yield made
 
 

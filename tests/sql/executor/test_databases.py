@@ -111,7 +111,7 @@ def test_only_the_owner_copies_a_database_that_is_no_template() -> None:
         await outcome(root, "CREATE ROLE maker LOGIN CREATEDB; CREATE TABLE t (k int)")
         maker = await db.session(user="maker")
         assert (await error_of(maker, "CREATE DATABASE x TEMPLATE defaultdb")).code == "42501"
-        await maker.execute("CREATE DATABASE of_an_empty_one TEMPLATE postgres")
+        assert (await error_of(maker, "CREATE DATABASE of_an_empty_one TEMPLATE postgres")).code == "42501"
         await root.execute("ALTER DATABASE defaultdb IS_TEMPLATE true")
         await maker.execute("CREATE DATABASE x TEMPLATE defaultdb")
         await maker.execute("CREATE DATABASE y TEMPLATE x")
@@ -120,17 +120,17 @@ def test_only_the_owner_copies_a_database_that_is_no_template() -> None:
     run_async(run())
 
 
-def test_template1_is_the_default_and_is_listed_once_it_is_used() -> None:
+def test_template1_is_the_default_and_is_listed_before_and_after_its_first_use() -> None:
     async def run() -> None:
         db = Database()
         session = await db.session()
-        listed = "SELECT datname FROM pg_database WHERE datistemplate"
-        assert await rows(session, listed) == []
+        listed = "SELECT datname FROM pg_database WHERE datistemplate ORDER BY 1"
+        assert await rows(session, listed) == [("template0",), ("template1",)]
         with pytest.raises(TxndbError, match="not currently accepting connections"):
             await db.session("template0")
         assert (await error_of(session, "DROP DATABASE template0")).code == "42809"
         await (await db.session("template1")).execute("CREATE TABLE t AS SELECT 1")
-        assert await rows(session, listed) == [("template1",)]
+        assert await rows(session, listed) == [("template0",), ("template1",)]
         await session.execute("CREATE DATABASE x")
         await session.execute("CREATE DATABASE y TEMPLATE template0")
         assert await rows(await db.session("x"), "TABLE t") == [(1,)]

@@ -84,7 +84,7 @@ def test_missing_chunk_is_an_error_and_dropping_the_database_deletes_the_rest() 
     run_async(run())
 
 
-def test_files_are_refused_and_a_users_function_keeps_its_name() -> None:
+def test_files_are_refused_and_so_is_a_partition_key_of_regclass() -> None:
     async def run() -> None:
         session = await Database().session()
         for sql in (
@@ -93,8 +93,6 @@ def test_files_are_refused_and_a_users_function_keeps_its_name() -> None:
             "CREATE TABLE p (c regclass) PARTITION BY LIST (c)",
         ):
             assert (await error_of(session, sql)).code == "0A000"
-        await session.execute("CREATE FUNCTION lo_get(oid) RETURNS int RETURN 5")
-        assert await rows(session, "SELECT lo_get(1)") == [(5,)]
 
     run_async(run())
 

@@ -1,4 +1,4 @@
-"""The syntax of PostgreSQL 16 to 18 that their dumps use. PostgreSQL 15, the reference, refuses it."""
+"""The syntax of PostgreSQL 16 to 18 that their dumps use."""
 
 from contextlib import closing
 
@@ -30,12 +30,12 @@ def test_membership_options_are_applied(connection):
     assert sorted(rows(connection, members)) == [("app", False), ("auditor", True)]
 
 
-def test_maintain_is_granted_but_not_shown_without_the_setting(connection):
+def test_maintain_is_granted_and_revoked(connection):
     connection.execute("GRANT SELECT, MAINTAIN ON parent TO app")
     assert rows(connection, "SELECT has_table_privilege('app', 'parent', 'MAINTAIN')") == [(True,)]
     connection.execute("GRANT MAINTAIN ON parent TO auditor; REVOKE MAINTAIN ON parent FROM app")
     assert rows(connection, "SELECT relacl::text FROM pg_class WHERE relname = 'parent'") == [
-        ("{root=arwdDxt/root,app=r/root}",)
+        ("{root=arwdDxtm/root,app=r/root,auditor=m/root}",)
     ]
 
 
@@ -55,9 +55,11 @@ def test_columns_can_have_storage_compression_and_a_not_null_table_constraint(co
 
 
 @pytest.mark.parametrize("kind", ["VIRTUAL", ""])
-def test_virtual_generated_column_is_stored_with_a_warning(connection, kind):
+def test_generated_column_is_virtual_without_stored(connection, kind):
     connection.execute(f"ALTER TABLE parent ADD virtual int GENERATED ALWAYS AS (2 * k) {kind} NOT NULL")
-    assert "VIRTUAL has no effect" in str(connection.notices[-1])
+    assert rows(connection, "SELECT attgenerated::text FROM pg_attribute WHERE attname = 'virtual'") == [
+        ("v",)
+    ]
     assert rows(connection, "UPDATE parent SET k = k + 1 RETURNING virtual") == [(4,)]
 
 

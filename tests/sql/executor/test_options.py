@@ -9,6 +9,7 @@ import pytest
 
 from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb.errors import SqlError
+from txndb.sql.types import icu
 
 
 async def warnings_of(session, sql):
@@ -54,7 +55,9 @@ def test_database_connection_limits_are_enforced():
         ("SET lc_monetary = 'C'", ""),
     ],
 )
-def test_accepted_but_ignored_option_produces_a_warning(sql, reason):
+def test_accepted_but_ignored_option_produces_a_warning(sql, reason, monkeypatch):
+    monkeypatch.setattr(icu, "is_installed", lambda: False)  # With ICU, a locale has its effect.
+
     async def run():
         found = await warnings_of(await Database().session(), sql)
         assert [f"has no effect: {reason}" in message for message in found] == [True] * bool(reason)

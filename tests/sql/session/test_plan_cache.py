@@ -46,7 +46,7 @@ REBOUND = "ALTER TABLE p DETACH PARTITION p1; ALTER TABLE p ATTACH PARTITION p1 
 CHANGES = [
     ("SELECT * FROM lib.u", "REVOKE SELECT ON lib.u FROM staff", "42501"),
     ("SELECT * FROM lib.u", "REVOKE staff FROM ann", "42501"),
-    ("SELECT * FROM lib.u", "ALTER ROLE ann NOINHERIT", "42501"),
+    ("SELECT * FROM lib.u", "GRANT staff TO ann WITH INHERIT FALSE", "42501"),
     ("SELECT * FROM lib.u", "REVOKE USAGE ON SCHEMA lib FROM ann", "42501"),
     ("SELECT * FROM lib.u", "ALTER SCHEMA lib RENAME TO other", "42P01"),
     ("SELECT * FROM lib.u", "DROP TABLE lib.u", "42P01"),

@@ -41,9 +41,9 @@ def test_uuid_extract_functions_return_the_version_and_the_timestamp(conn, value
     assert conn.execute(query, (value, value)).fetchone() == (version, time)
 
 
-def test_user_defined_uuidv7_function_takes_precedence_over_the_builtin(conn):
+def test_user_defined_uuidv7_function_needs_its_schema(conn):
     conn.execute("BEGIN; CREATE FUNCTION uuidv7() RETURNS text RETURN 'mine'")
-    row = conn.execute("SELECT uuidv7(), uuid_extract_version(pg_catalog.uuidv7())").fetchone()
+    row = conn.execute("SELECT public.uuidv7(), uuid_extract_version(uuidv7())").fetchone()
     conn.rollback()
     assert row == ("mine", 7)
 
