@@ -2,7 +2,6 @@
 
 from collections import Counter
 
-import msgspec
 import pytest
 
 from tests.support.cluster.lease_world import leased
@@ -101,11 +100,3 @@ def test_scan_counts_of_dropped_objects_are_forgotten(monkeypatch):
     world.wait(3)
     assert len(world.node(2).sql.services.statements.scans) <= 4
     assert scan_counts(world) == {"t": 3}  # The setup has scanned it twice.
-
-
-def test_scan_counts_are_null_while_a_node_of_an_older_release_reports_none(monkeypatch):
-    world = leased(tables=("t",))
-    statements = world.node(3).sql.services.statements
-    older_report = msgspec.structs.replace(statements.report(), scans=None)
-    monkeypatch.setattr(statements, "report", lambda: older_report)
-    assert world.at(1, "SELECT seq_scan, idx_scan FROM pg_stat_user_tables") == [(None, None)]

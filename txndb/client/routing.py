@@ -106,7 +106,7 @@ class RoutingDialer:
             wire = await self._given.share().open(settings | {NODE_SETTING: "0"}, waiter)
             # If an overloaded node refuses the query, the connection is made with what is known.
             with closing(wire), suppress(OperationalError):
-                if cluster_id := wire.parameters.get(CLUSTER_ID_PARAMETER, ""):  # Older releases send none.
+                if cluster_id := wire.parameters.get(CLUSTER_ID_PARAMETER, ""):  # A pooler may send none.
                     table.leaseholders = await _read_leaseholders(wire, self._route[0])
                 table.cluster_id = cluster_id
             table.stale_s = time.monotonic() + FRESH_S

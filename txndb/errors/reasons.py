@@ -1,6 +1,6 @@
 """The reasons for which a transaction attempt is aborted, each with its cause.
 
-Leaseholders send a reason as text. Those of older releases send some of the same texts, so these must not change.
+Leaseholders send a reason as text. Those of the previous release send the same texts, so these must not change.
 """
 
 from __future__ import annotations

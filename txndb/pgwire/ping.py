@@ -1,7 +1,7 @@
 """A ping asks a node, on a connection of its own and without a login, whether it can serve.
 
 It is a startup message without a user, which every server refuses at once. As for libpq's `PQping`, only the SQLSTATE
-57P03 means that the server cannot serve. So the refusal of an older node, or of a pooler, counts as a sign of life.
+57P03 means that the server cannot serve. So any other refusal, such as a pooler's, counts as a sign of life.
 """
 
 from __future__ import annotations

@@ -175,7 +175,7 @@ class LockEntry:
         self.downgrade_number: int | None = None
         """The sequence number of the last `DowngradeLocks` request, by which delayed duplicates are recognized.
 
-        It is None in an entry that a release before cluster version 18 has handed over, which ignores these requests.
+        It is None in an entry that was rebuilt from a prepare record, which ignores these requests.
         """
         self.is_started_here = False
         """Whether a request to this leaseholder has created the entry."""

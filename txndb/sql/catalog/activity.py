@@ -353,8 +353,8 @@ class StatementReport(msgspec.Struct):
     transactions: dict[int, TransactionCounts] = {}
     """The counts by database id since `started_us`."""
     started_us: int = 0
-    scans: list[tuple[tuple[int, int], int]] | None = None
-    """The node's `ScanCounts` since `started_us`, or None if its release does not count scans."""
+    scans: list[tuple[tuple[int, int], int]] = []
+    """The node's `ScanCounts` since `started_us`."""
 
 
 class StatementFilter(NamedTuple):

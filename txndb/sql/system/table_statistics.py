@@ -157,19 +157,17 @@ def _time(unix_us: int) -> int | None:
     return unix_us - UNIX_EPOCH_US if unix_us else None
 
 
-def _scans_of_all_nodes(view: View) -> Mapping[ScanTarget, int] | None:
-    """Return the sums over the nodes that answer, or None if one of them runs a release that does not count scans."""
+def _scans_of_all_nodes(view: View) -> Mapping[ScanTarget, int]:
+    """Return the sums over the nodes that answer."""
     totals: Counter[ScanTarget] = Counter()
     for report in wait(view.info.backend.statements.reports()):
-        if report.scans is None:
-            return None
         totals.update(dict(report.scans))
         yield_point(len(report.scans))
     return totals
 
 
-def _scan_count(scans: Mapping[ScanTarget, int] | None, table: TableDesc, index_ids: list[int]) -> int | None:
-    if scans is None or not index_ids:
+def _scan_count(scans: Mapping[ScanTarget, int], table: TableDesc, index_ids: list[int]) -> int | None:
+    if not index_ids:
         return None
     return sum(scans[table.id, index_id] for index_id in index_ids)
 

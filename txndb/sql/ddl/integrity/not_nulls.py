@@ -1,8 +1,4 @@
-"""ALTER TABLE actions on the NOT NULL constraints of one table (see `catalog.not_nulls`).
-
-Earlier releases accepted any name for such a constraint. So only a session that behaves as PostgreSQL 18 gets an error
-for a name that is taken, or that differs from the one that the column's constraint has already.
-"""
+"""ALTER TABLE actions on the NOT NULL constraints of one table (see `catalog.not_nulls`)."""
 
 from __future__ import annotations
 
