@@ -120,6 +120,7 @@ def test_defaults_triggers_domains_and_materialized_views_are_corrected():
 def test_definitions_whose_results_are_unchanged_get_no_job():
     script = """CREATE FUNCTION login(t text) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT lower(t)';
         CREATE FUNCTION twice(n float8) RETURNS float8 IMMUTABLE RETURN n ^ 2;
+        CREATE FUNCTION small(n numeric = 10.0 ^ -18) RETURNS bool LANGUAGE sql AS 'SELECT n * 10.0 ^ -18 > 0';
         CREATE TABLE t (t text CHECK (t BETWEEN 'a' AND 'z'), n float8, g float8 GENERATED ALWAYS AS (n ^ 2) STORED);
         CREATE INDEX ON t (regexp_replace(t, ' +', '')); CREATE INDEX ON t (login(t), twice(n))"""
 
@@ -127,6 +128,9 @@ def test_definitions_whose_results_are_unchanged_get_no_job():
         database = await old_database(21, script)
         session = await database.session()
         assert await uses_index(session, "SELECT FROM t WHERE regexp_replace(t, ' +', '') = 'a'")
+        assert await rows(session, "SELECT small()") == [
+            (True,)
+        ]  # No stored value can rely on a volatile routine.
         return await correct(database), await rows(session, JOBS)
 
     assert run_async(scenario()) == ({}, [])

@@ -152,19 +152,26 @@ class Survey:
     async def _findings(self) -> Findings:
         own = [outdated for _, of_object in sorted(self._outdated.items()) for outdated in of_object]
         kept = [outdated for outdated in own if outdated.kind in KEPT]
-        routine_ids = {outdated.object_id for outdated in own if outdated.kind is Kind.ROUTINE}
-        held_ids: set[int] = set()
-        for database_id in sorted(
-            {outdated.database_id for outdated in own if outdated.kind is Kind.ROUTINE}
-        ):
+        correctable = [outdated for outdated in own if outdated.kind in (Kind.INDEX, Kind.CHECK)]
+        routines = [outdated for outdated in own if outdated.kind is Kind.ROUTINE]
+        for database_id in sorted({routine.database_id for routine in routines}):
+            here = {routine.object_id: routine for routine in routines if routine.database_id == database_id}
             calls = RoutineCalls(self.catalog, database_id)
+            # Any other routine runs with all corrections, whatever it is marked with.
+            relied_on = {
+                function.id for function in self.catalog.functions(database_id) if function.is_immutable
+            }
+            held_ids: set[int] = set()
             for table in self.catalog.tables(database_id):
+                relied_on.update(*(one.used_ids for part, _, one in _parts(table) if part.kind is Kind.INDEX))
                 for part, called_ids in holders_in(self.catalog, calls, table):
-                    if called_ids := called_ids & routine_ids:
-                        held_ids |= called_ids
-                        kept += [part] if part.kind in KEPT else []
+                    held_ids |= called_ids
+                    if part.kind in KEPT and not called_ids.isdisjoint(here):
+                        kept.append(part)
                 await asyncio.sleep(0)
-        correctable = [one for one in own if one.kind not in KEPT and one.object_id not in held_ids]
+            correctable += map(
+                here.__getitem__, sorted(here.keys() & calls.reached_from(relied_on) - held_ids)
+            )
         return Findings(correctable, list(dict.fromkeys(kept)))
 
     def examine(self, catalog: Catalog, owner: Descriptor) -> list[Outdated]:

@@ -34,6 +34,7 @@ from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.casts import Coercion, can_coerce, find_cast
 from txndb.sql.types.collations import DEFAULT, INDETERMINATE, Collation
 from txndb.sql.types.core import JSON, JSONB, RECORD, UNKNOWN, SqlType, row_type, type_by_oid
+from txndb.sql.types.corrections import AS_STATEMENT
 from txndb.sql.types.nested.records import class_of
 from txndb.sql.types.representations import ValueKind
 
@@ -185,7 +186,9 @@ def _call(
                 (
                     at,
                     argument.type_oid,
-                    binder.bind(restore(st.catalog, argument.default, None, function.last_correction)),
+                    binder.bind(
+                        restore(st.catalog, argument.default, None, _corrections_of_defaults(st, function))
+                    ),
                 )
             )
     concrete = concrete_types([oid for _, oid, _ in given], [arg.type for *_, arg in given])
@@ -316,3 +319,9 @@ def gives_whole_result(catalog: Catalog, output: Sequence[SqlType] | None, resul
         if not fits(column, type_):
             raise mismatch(f"Final statement returns {column} instead of {type_} at column {at}.")
     return False
+
+
+def _corrections_of_defaults(st: BindContext, function: FunctionDesc) -> int:
+    """An index may hold the results of a call that leaves out an argument, as it may hold those of the body."""
+    is_stored = function.is_immutable or st.binds_definition or st.context.semantics.is_stored
+    return function.last_correction if is_stored else AS_STATEMENT
