@@ -271,7 +271,6 @@ def test_addresses_have_one_canonical_form_and_no_options(cloud, monkeypatch):
 
 
 @pytest.mark.process
-@pytest.mark.breadth(reason="The gate checks the locations and the jobs separately, without a process.")
 def test_a_node_backs_up_with_its_identity_and_resumes_jobs_with_a_new_token(cloud, tmp_path):
     path = tmp_path / "credentials"
     path.write_text(TOKENS["s3"].format("sesame-static"))

@@ -15,7 +15,6 @@ VERIFY = f"{SHOW} WITH check_files"
 FULL = f"BACKUP TABLE t INTO '{ADDRESS}'"
 INCREMENTAL = f"BACKUP TABLE t INTO LATEST IN '{ADDRESS}'"
 RESTORE = f"RESTORE TABLE t FROM LATEST IN '{ADDRESS}' WITH new_table_name = 'copy'"
-BREADTH = pytest.mark.breadth(reason="The gate checks a refused manifest, and retention on random locations.")
 
 
 @pytest.fixture
@@ -51,7 +50,6 @@ def test_a_refused_manifest_affects_only_its_chain_and_restore_never_takes_an_ol
     assert rows(one, "TABLE copy") == [(2,)]
 
 
-@BREADTH
 def test_a_store_that_refuses_every_read_or_request_is_an_error(cloud, one, names):
     for refusal in (lambda method, name: method == "GET" and name and (403, ""), lambda *_: (403, "")):
         cloud.refusal = refusal
@@ -60,7 +58,6 @@ def test_a_store_that_refuses_every_read_or_request_is_an_error(cloud, one, name
     assert (len(rows(one, FULL)), unusable(one, names)) == (1, names)
 
 
-@BREADTH
 def test_verification_goes_on_after_a_refused_file_and_reports_every_unusable_backup(cloud, one, names):
     archive(cloud, f"{names[0]}/0")
     result = CliRunner().invoke(command, ["verify", ADDRESS])
@@ -72,7 +69,6 @@ def test_verification_goes_on_after_a_refused_file_and_reports_every_unusable_ba
     assert result.exit_code == 1 and result.output.count("cannot be used") == 3
 
 
-@BREADTH
 def test_a_schedule_with_retention_succeeds_beside_a_refused_manifest_and_keeps_it(cloud, one, names):
     archive(cloud, f"{names[0]}.manifest")
     one.execute(
@@ -85,7 +81,6 @@ def test_a_schedule_with_retention_succeeds_beside_a_refused_manifest_and_keeps_
     assert all(f"{name}.manifest" in cloud.objects for name in names)
 
 
-@BREADTH
 def test_a_manifest_that_the_file_system_cannot_read_affects_only_its_backup(one, tmp_path):
     names = [rows(one, f"BACKUP INTO '{tmp_path}'")[0][0] for _ in range(2)]
     (tmp_path / f"{names[0]}.manifest").unlink()

@@ -150,7 +150,6 @@ def test_statement_with_a_timeout_waits_for_it(pair, timeout: str) -> None:
     reader.execute(WRITE)
 
 
-@pytest.mark.breadth(reason="The gate checks a timeout of the waiting session.")
 @pytest.mark.parametrize("setting", ["idle_in_transaction_session_timeout", "txndb.reader_yield_after"])
 def test_reader_with_its_own_limit_causes_no_warning(pair, setting: str) -> None:
     reader, writer = pair

@@ -119,7 +119,6 @@ def test_blocked_update_ranks_below_a_slow_query_and_can_be_searched():
     assert "No statement matches" in world.text("statements", search='"><b>')
 
 
-@pytest.mark.breadth(reason="The gate checks the wait for a row, which is the common one.")
 @pytest.mark.parametrize(
     ("holding", "waiting"),
     [
@@ -139,7 +138,6 @@ def test_waits_for_advisory_locks_metadata_locks_and_scanned_rows_are_lock_waits
     assert lock_wait_of(world, waiting[:22]).endswith(" s")
 
 
-@pytest.mark.breadth(reason="It simulates many minutes, and the gate checks the rings alone.")
 def test_charts_and_statements_survive_the_crash_of_all_nodes_and_can_be_chosen_by_time():
     world = ConsoleWorld()
     world.next_sample()
@@ -178,7 +176,6 @@ def test_node_that_stops_while_its_history_is_loading_saves_its_statements():
     assert len(files.contents) == len(WORKLOAD_LAYOUTS)
 
 
-@pytest.mark.breadth(reason="It adds and draws thousands of samples, and the gate checks the rings' sizes.")
 def test_long_charts_have_every_point_after_more_than_a_turn_of_the_rings():
     world = ConsoleWorld(ranges=1, rebalance=False)
     world.wait(1)

@@ -50,7 +50,6 @@ def test_schedule_is_shown_as_active_then_failing_then_paused(world):
     assert health_of(world, 1, "<b>") == [None] * 3
 
 
-@pytest.mark.breadth(reason="It simulates a restart and several polls, and the gate checks the states.")
 def test_every_node_knows_a_schedule_after_pruning_and_a_restart(world, monkeypatch):
     monkeypatch.setattr(records, "FINISHED_KEPT_US", 2_000_000)
     world.at(1, "CREATE TABLE u (k int)", CREATE.format("s", "u", "b", 2))
@@ -69,7 +68,6 @@ def test_every_node_knows_a_schedule_after_pruning_and_a_restart(world, monkeypa
     assert [health_of(world, number, "s") for number in (2, 3)] == [pytest.approx(expected, abs=0.5)] * 2
 
 
-@pytest.mark.breadth(reason="Installing pg_cron is costly.")
 def test_jobs_page_shows_the_last_outcome_of_each_job_of_pg_cron(world):
     world.at(
         2,

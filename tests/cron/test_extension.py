@@ -5,7 +5,6 @@ import pytest
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.pg_cron import AS_ALICE, cluster_with_cron, next_outcome, rows_when_any, sqlstate_of
 
-breadth = pytest.mark.breadth(reason="The gate checks the functions, their privileges and the rules of runs.")
 LOGGING_JOB = "SELECT cron.schedule('j', '2 seconds', 'INSERT INTO log VALUES (current_user)')"
 
 
@@ -41,7 +40,6 @@ def test_functions_change_only_the_jobs_that_the_role_may_change():
     assert world.at(1, "TABLE cron.job_schedule") == []
 
 
-@breadth
 def test_statements_on_the_tables_take_effect():
     world = cluster_with_cron()
     world.at(1, LOGGING_JOB, AS_ALICE, LOGGING_JOB)
@@ -66,7 +64,6 @@ def test_statements_on_the_tables_take_effect():
     assert next_outcome(world, -7) == ("succeeded", "1 row")
 
 
-@breadth
 def test_grants_on_the_tables_give_no_way_to_run_as_another_role():
     world = cluster_with_cron()
     world.at(1, LOGGING_JOB, "GRANT ALL ON ALL TABLES IN SCHEMA cron TO alice", "ALTER ROLE alice BYPASSRLS")
@@ -78,7 +75,6 @@ def test_grants_on_the_tables_give_no_way_to_run_as_another_role():
     assert sqlstate_of(world, AS_ALICE, trigger) == "0A000"
 
 
-@breadth
 def test_foreign_key_cannot_make_the_extension_fire_the_triggers_of_a_user():
     world = cluster_with_cron()
     world.at(
@@ -95,7 +91,6 @@ def test_foreign_key_cannot_make_the_extension_fire_the_triggers_of_a_user():
         assert sqlstate_of(world, AS_ALICE, sql) == "0A000", sql
 
 
-@breadth
 def test_members_are_dropped_only_with_the_extension():
     world = cluster_with_cron()
     world.at(
@@ -131,7 +126,6 @@ def test_members_are_dropped_only_with_the_extension():
     assert next_outcome(world) == ("succeeded", "INSERT 0 1")
 
 
-@breadth
 @pytest.mark.parametrize(
     "copy",
     [
@@ -153,7 +147,6 @@ def test_copy_of_the_database_runs_no_job_until_that_is_confirmed(copy):
         world.execute(world.connect(1, "postgres"), "CREATE EXTENSION pg_cron")
 
 
-@breadth
 def test_jobs_run_after_a_restore_into_another_cluster():
     world = cluster_with_cron()
     world.at(1, AS_ALICE, "SELECT cron.schedule('1 second', 'INSERT INTO log SELECT user FROM pg_sleep(3)')")
@@ -170,7 +163,6 @@ def test_jobs_run_after_a_restore_into_another_cluster():
     assert world.at(1, "SELECT to_regnamespace('cron')") == [(None,)]
 
 
-@breadth
 def test_session_of_a_renamed_role_does_not_act_for_the_new_holder_of_its_name():
     world = cluster_with_cron()
     connection = world.connect(1)

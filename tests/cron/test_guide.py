@@ -12,7 +12,6 @@ from tests.support.sql.dumps import Client
 from txndb.sql.parse import parse
 from txndb.tools.localcluster import LocalCluster
 
-pytestmark = pytest.mark.breadth(reason="The gate checks the functions and the runs that these examples use.")
 GUIDE = Path(__file__).parents[2] / "docs/guides/cron.md"
 FIRST_EXAMPLE, EXPIRY, PARTITIONS = re.findall(r"```sql\n(.*?)```", GUIDE.read_text("utf-8"), re.DOTALL)
 

@@ -12,7 +12,6 @@ from txndb.sim.world import World
 from txndb.sql.cron_scheduler import RUNNING_MAX, CronScheduler
 from txndb.sql.workers import cron_tables
 
-breadth = pytest.mark.breadth(reason="The gate checks runs with their owner, and a run whose node fails.")
 ENDLESS = """CREATE PROCEDURE endless() LANGUAGE plpgsql AS $$ BEGIN LOOP
     INSERT INTO log VALUES (pg_backend_pid()); COMMIT; PERFORM pg_sleep(0.5);
 END LOOP; END $$"""
@@ -39,7 +38,7 @@ def test_run_has_the_privileges_and_settings_of_its_owner_and_of_no_namesake():
     assert next_outcome(world)[0] == "succeeded"
 
 
-@pytest.mark.parametrize("fault", ["pause", pytest.param("isolate", marks=breadth)])
+@pytest.mark.parametrize("fault", ["pause", "isolate"])
 def test_run_whose_node_is_away_fails_and_commits_nothing_after_its_successor_starts(fault):
     world = cluster_with_cron(nodes=3)
     world.at(1, ENDLESS, "SELECT cron.schedule('1 second', 'CALL endless()')")
@@ -60,7 +59,6 @@ def test_run_whose_node_is_away_fails_and_commits_nothing_after_its_successor_st
     assert not world.node(away).sql.services.jobs.claims
 
 
-@breadth
 def test_each_time_has_one_run_in_the_cluster_and_a_stopping_node_takes_none():
     world = cluster_with_cron(nodes=3)
     world.run(world.node(1).shed_leases())
@@ -72,7 +70,6 @@ def test_each_time_has_one_run_in_the_cluster_and_a_stopping_node_takes_none():
     assert world.at(2, late) == world.at(2, "SHOW JOBS") == []
 
 
-@breadth
 def test_commands_of_all_kinds_report_their_outcome():
     world = cluster_with_cron()
     world.at(1, "CREATE DATABASE other")
@@ -104,7 +101,6 @@ def test_commands_of_all_kinds_report_their_outcome():
     assert next_outcome(world, job_id) == ("succeeded", "1 row")
 
 
-@breadth
 @pytest.mark.parametrize("signal", ["pg_cancel_backend", "pg_terminate_backend"])
 def test_run_is_stopped_through_its_process_id(signal):
     world = cluster_with_cron()
@@ -116,7 +112,6 @@ def test_run_is_stopped_through_its_process_id(signal):
     assert rows_when_any(world, "SELECT runid FROM cron.job_run_details WHERE status = 'failed'") == [(1,)]
 
 
-@breadth
 def test_run_ends_when_the_database_with_the_extension_is_dropped():
     world = cluster_with_cron()
     world.at(1, "DROP EXTENSION pg_cron", "CREATE DATABASE home")
@@ -132,7 +127,6 @@ def test_run_ends_when_the_database_with_the_extension_is_dropped():
     assert not world.node(1).sql.adopter._cron_schedulers
 
 
-@breadth
 def test_history_is_bounded_for_each_job_and_as_a_whole():
     world = cluster_with_cron()
     world.at(
@@ -148,7 +142,6 @@ def test_history_is_bounded_for_each_job_and_as_a_whole():
     assert counts == [(1, cron_tables.RUNS_KEPT_PER_JOB), (9, 1)]
 
 
-@breadth
 def test_next_time_from_a_clock_that_was_far_ahead_is_corrected():
     world = cluster_with_cron()
     world.at(1, "SELECT cron.schedule('5 seconds', 'SELECT 1')")
@@ -156,7 +149,6 @@ def test_next_time_from_a_clock_that_was_far_ahead_is_corrected():
     assert next_outcome(world) == ("succeeded", "1 row")
 
 
-@breadth
 def test_jobs_beyond_the_limit_of_a_node_wait_for_their_turn():
     world = cluster_with_cron()
     count = RUNNING_MAX + 8
@@ -169,7 +161,6 @@ def test_jobs_beyond_the_limit_of_a_node_wait_for_their_turn():
     ]
 
 
-@breadth
 def test_idle_scheduler_does_the_same_work_for_a_thousand_jobs_as_for_twenty():
     world = cluster_with_cron()
     sender = world.node(1).sender
@@ -193,13 +184,15 @@ def test_idle_scheduler_does_the_same_work_for_a_thousand_jobs_as_for_twenty():
     assert 0 < totals[1] < 1.5 * totals[0], totals
 
 
-@pytest.mark.breadth(reason="The gate pauses the node of a run.")
+FURTHER_FAULTS = pytest.mark.breadth(reason="The gate makes the same check with the scene's own faults.")
+
+
 @pytest.mark.parametrize(
     ("seed", "faults"),
     [
         (1, ()),
-        (2, ("isolate", "kill_leader")),
-        (3, ("halves", "power", "pause", "split", "transfer", "restart")),
+        pytest.param(2, ("isolate", "kill_leader"), marks=FURTHER_FAULTS),
+        pytest.param(3, ("halves", "power", "pause", "split", "transfer", "restart"), marks=FURTHER_FAULTS),
     ],
     ids=["its own", "leaders", "many"],
 )
@@ -220,7 +213,6 @@ def test_checker_rejects_overlapping_repeated_and_incomplete_runs():
     assert problems("succeeded", (1, 1))
 
 
-@breadth
 def test_runs_that_end_during_a_poll_make_room_at_once(monkeypatch):
     start_due_jobs = CronScheduler._start_due_jobs
 

@@ -145,7 +145,6 @@ def test_placement_guide_moves_replicas_and_the_lease():
 
 
 @pytest.mark.process
-@breadth
 @needs("curl")
 def test_monitoring_guide_reads_health_and_metrics(cluster_terminal):
     output = cluster_terminal.run_block("sh", example("monitoring", cluster_terminal.ports))
@@ -175,7 +174,6 @@ def test_operating_guide_replaces_a_node(cluster_terminal):
 
 
 @pytest.mark.process
-@breadth
 def test_configuration_guide_sets_a_limit_and_a_default(terminal):
     terminal.run_block("sh", f"{example('configuration')} &")
     assert query(node_url(terminal), "SHOW statement_timeout") == [("1min",)]
@@ -204,7 +202,6 @@ def test_upgrade_guide_holds_the_cluster_version_until_it_is_finalized(terminal)
 
 
 @pytest.mark.process
-@breadth
 def test_object_store_guide_backs_up_with_the_machines_identity(cloud, tmp_path):
     # The terminal starts after the fixture `cloud`, to inherit its endpoints.
     with new_terminal(tmp_path) as terminal:
@@ -215,7 +212,6 @@ def test_object_store_guide_backs_up_with_the_machines_identity(cloud, tmp_path)
 
 
 @pytest.mark.process
-@breadth
 @needs("openssl")
 def test_encryption_guide_leaves_no_plain_text_on_the_disk(tmp_path):
     script = example("encryption", {"/etc/txndb": tmp_path, "/var/lib/txndb": "n1"})
@@ -262,7 +258,6 @@ def test_security_guide_sets_up_a_cluster_that_the_load_balancing_guide_reaches(
 
 
 @pytest.mark.process
-@breadth
 def test_kubernetes_guide_makes_the_secret_that_the_manifest_mounts(tmp_path):
     stand_ins = 'kubectl() { echo "kubectl $*"; }; helm() { echo "helm $*"; }'
     output = run_script(f"{stand_ins}\n{example('kubernetes')}", tmp_path)

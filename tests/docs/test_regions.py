@@ -92,7 +92,6 @@ def nodes_that_store(world, value):
     return nodes
 
 
-@pytest.mark.breadth(reason="The gate tests the placement of rows by region.")
 def test_rows_of_the_regional_schema_stay_in_their_region_and_need_no_other():
     world = start_cluster(8)
     us_nodes = {2, 5, 8}

@@ -213,7 +213,6 @@ def start_node(cluster, store):
 
 
 @pytest.mark.process
-@pytest.mark.breadth(reason="The gate compares the engines with each other, and recovers both.")
 def test_nodes_of_both_engines_form_one_cluster(tmp_path):
     with closing(LocalCluster(tmp_path, 0)) as cluster:
         first = start_node(cluster, "sqlite")

@@ -16,7 +16,6 @@ EVERYTHING = (
     "extraArgs={--set,search_path=a b},podLabels.app=other,storage.className=fast"
 )
 needs_helm = pytest.mark.skipif(not shutil.which("helm"), reason="helm is not installed")
-with_helm = pytest.mark.breadth(reason="It needs Helm.")
 
 
 def render(values):
@@ -55,7 +54,6 @@ def test_manifest_starts_nodes_and_leaves_rollouts_to_the_script(tmp_path):
 
 
 @needs_helm
-@with_helm
 def test_manifest_is_generated_from_the_chart():
     assert (
         subprocess.check_output([DIRECTORY / "generate"], text=True) == (DIRECTORY / "txndb.yaml").read_text()
@@ -63,7 +61,6 @@ def test_manifest_is_generated_from_the_chart():
 
 
 @needs_helm
-@with_helm
 def test_values_reach_the_node(tmp_path):
     stateful_set = stateful_set_in(render(EVERYTHING).stdout)
     options = options_of(stateful_set, tmp_path, HOSTNAME="db-4")
@@ -74,7 +71,6 @@ def test_values_reach_the_node(tmp_path):
 
 
 @needs_helm
-@with_helm
 @pytest.mark.parametrize("values", ["replicas=2", "replica=5", "zones.whenUnsatisfiable=never"])
 def test_wrong_values_are_refused(values):
     assert "schema" in render(values).stderr

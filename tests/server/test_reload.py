@@ -59,7 +59,6 @@ def test_sighup_does_not_disturb_a_stopping_node(tmp_path, processes):
 
 
 @pytest.mark.process
-@pytest.mark.breadth(reason="It starts a process for a rare order of events.")
 def test_node_whose_terminal_closes_while_it_starts_goes_on(tmp_path):
     ready_file = tmp_path / "ready.json"
     command = [sys.executable, "-m", "txndb.server", "start", "--store=memory", f"--ready-file={ready_file}"]

@@ -113,6 +113,57 @@ def test_recorded_costs_fit_the_budgets(cases, pytestconfig):
         pytest.fail(report, pytrace=False)
 
 
+@pytest.mark.representative
+def test_gate_has_every_function_that_is_cheap_or_that_a_rule_names(cases, pytestconfig):
+    _, costs = pytestconfig.stash[tiers.COLLECTED]
+    assert tiers.Suite(cases, costs).refused_marks(tiers.named_by_rules(ROOT)) == []
+
+
+def refused_marks(*, outside_ms, inside_ms=(), named=()):
+    """Check a function whose parameters have these costs outside and inside the gate. None stands for no record."""
+    rows = [(cost_ms, {"breadth"}) for cost_ms in outside_ms] + [(cost_ms, ()) for cost_ms in inside_ms]
+    cases, costs = [], {}
+    for number, (cost_ms, markers) in enumerate(rows):
+        key = Key("tests/test_a.py", "test_b_holds", str(number))
+        cases.append(tiers.Case(key, frozenset(markers), frozenset()))
+        if cost_ms is not None:
+            costs[key] = cost_ms
+    return tiers.Suite(cases, costs).refused_marks(list(named))
+
+
+def test_breadth_is_refused_on_a_whole_function_whose_parameters_together_cost_under_a_second():
+    assert refused_marks(outside_ms=[500, 499]) == [
+        "tests/test_a.py::test_b_holds must be in the gate, because it costs only 999 ms."
+    ]
+    assert refused_marks(outside_ms=[500, 500]) == []
+    assert refused_marks(outside_ms=[1], inside_ms=[1]) == []
+    assert refused_marks(outside_ms=[1, None]) == []
+
+
+@pytest.mark.parametrize(
+    ("row", "is_named"),
+    [
+        ("| J12 | It holds. | `test_other`, `test_b_holds` |", True),
+        ("| J12 | It holds. | `test_b_*` |", True),
+        ("| J12 | It holds. | `test_a.py::test_b_*` |", True),
+        ("| J12 | It holds. | `test_other.py::test_b_*` |", False),
+        ("| J12 | It holds. | `test_b` |", False),
+        ("| Locks | This is no rule. | `test_b_holds` |", False),
+    ],
+)
+def test_breadth_is_refused_on_a_whole_function_that_a_rule_names(tmp_path, row, is_named):
+    (tmp_path / "docs/architecture").mkdir(parents=True)
+    (tmp_path / "docs/architecture/jobs.md").write_text(f"# Jobs\n\n{row}\n")
+    named = tiers.named_by_rules(tmp_path)
+    refusal = "tests/test_a.py::test_b_holds must be in the gate, because rule J12 names it."
+    assert refused_marks(outside_ms=[5000], named=named) == [refusal] * is_named
+    assert refused_marks(outside_ms=[5000], inside_ms=[5000], named=named) == []
+
+
+def test_names_of_tests_are_found_in_the_manuals_rules():
+    assert {"J12", "Q4", "T6"} <= {tests.rule for tests in tiers.named_by_rules(ROOT)}
+
+
 def sample_suite():
     server = Key("a", FIXTURES, "server")
     rows = [

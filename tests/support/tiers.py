@@ -1,7 +1,8 @@
 """Divides the tests among `make test`, the gate and `make release-check`.
 
 The gate runs every test that is not marked `breadth` with a reason, and `make release-check` runs the marked ones.
-Recorded costs never move a test out of the gate. If they exceed its budget, a check fails (`over_budget`).
+Recorded costs never move a test out of the gate. If they exceed its budget, a check fails (`over_budget`). Another
+check fails if the gate lacks a whole function that costs under a second, or that a rule names (`refused_marks`).
 
 `make test` has the tests that it requires, and all others that cost no more than a cutoff. `make durations` sets the
 cutoff as high as the budget allows. It is stored, so a test's tier depends neither on the machine nor on which other
@@ -18,10 +19,12 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from bisect import bisect_right
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
+from fnmatch import fnmatchcase
 from pathlib import Path
 
 import pytest
@@ -33,6 +36,10 @@ CUTOFFS_FILE = Path("tests/cutoffs.json")
 QUICK_BUDGET_MS = 225_000
 GATE_BUDGET_MS = 2_000_000
 """This includes the quick tests."""
+BREADTH_FUNCTION_MS_MIN = 1_000
+"""A function whose parameters together cost less than this must have one of them in the gate."""
+RULE_ROW = re.compile(r"^\| ([A-Z][1-9]\d?(?:, [A-Z][1-9]\d?)*) \|(.*)", re.MULTILINE)
+TEST_NAME = re.compile(r"`(?:([\w/]+\.py)::)?(test_[\w*]+)`")
 MODULE_SAMPLE_MS_MAX = 500
 """A module's cheapest test is quick unless it costs more than this."""
 NEVER_QUICK = {"slow", "breadth", "fuzz", "alone", "live_postgres", "old_releases"}
@@ -56,6 +63,29 @@ class Tier:
 
     required: set[Case]
     optional: list[Case]
+
+
+@dataclass(frozen=True)
+class NamedTests:
+    """The test functions that a rule names. The pattern may have a `*`, and the module may be "" for any."""
+
+    rule: str
+    module: str
+    pattern: str
+
+    def include(self, module: str, function: str) -> bool:
+        is_in_module = not self.module or f"/{module}".endswith(f"/{self.module}")
+        return is_in_module and fnmatchcase(function, self.pattern)
+
+
+def named_by_rules(root: Path) -> list[NamedTests]:
+    """Return the names of tests in the tables of rules, which the architecture pages have."""
+    return [
+        NamedTests(rule, module, pattern)
+        for page in sorted(root.glob("docs/architecture/*.md"))
+        for rule, cells in RULE_ROW.findall(page.read_text("utf-8"))
+        for module, pattern in TEST_NAME.findall(cells)
+    ]
 
 
 class Suite:
@@ -98,10 +128,27 @@ class Suite:
             functions_ms[f"{case.key.module}::{case.key.function}"] += self._price_ms[case]
         lines = [
             f"The gate's tests cost {total_ms:,} ms, but its budget is {budget_ms:,} ms. Make some cheaper, or mark "
-            "them as `breadth` with a reason. These cost most:",
+            "repeats as `breadth` with a reason. These cost most:",
             *(f"{cost_ms:>9,} ms  {name}" for name, cost_ms in functions_ms.most_common(COSTLIEST_LISTED)),
         ]
         return "\n".join(lines)
+
+    def refused_marks(self, named: list[NamedTests]) -> list[str]:
+        """Return a line for each function that is wholly outside the gate, although it is cheap or a rule names it."""
+        functions: dict[tuple[str, str], list[Case]] = defaultdict(list)
+        for case in self._cases:
+            functions[case.key.module, case.key.function].append(case)
+        lines = []
+        for (module, function), cases in sorted(functions.items()):
+            if any("breadth" not in case.markers for case in cases):
+                continue
+            is_recorded = all(case.key in self._costs for case in cases)
+            cost_ms = sum(self._costs[case.key] for case in cases)
+            if rule := next((tests.rule for tests in named if tests.include(module, function)), None):
+                lines.append(f"{module}::{function} must be in the gate, because rule {rule} names it.")
+            elif is_recorded and cost_ms < BREADTH_FUNCTION_MS_MIN:
+                lines.append(f"{module}::{function} must be in the gate, because it costs only {cost_ms} ms.")
+        return lines
 
     def select(self, tier: Tier, cutoff_ms: int) -> set[Case]:
         return tier.required | {case for case in tier.optional if self._price_ms[case] <= cutoff_ms}

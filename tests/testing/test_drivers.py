@@ -280,7 +280,6 @@ def test_psycopg_connects_without_its_wait_in_c(world, monkeypatch):
     assert psycopg.waiting.wait_connect is in_python
 
 
-@pytest.mark.breadth(reason="The gate empties pools that name their port.")
 def test_pools_that_do_not_name_their_port_are_emptied_between_seeds(monkeypatch):
     def with_engine():
         with engine.begin() as conn:
@@ -298,7 +297,6 @@ def test_pools_that_do_not_name_their_port_are_emptied_between_seeds(monkeypatch
             assert world.explore(COUNTER, [with_engine, with_pool], seeds=1, operations=1, faults=[]).ok == 2
 
 
-@pytest.mark.breadth(reason="The gate checks the same advice for txndb's own driver.")
 def test_report_explains_a_connection_from_before_the_exploration():
     with SimulatedCluster(nodes=1) as world, closing(psycopg.connect(world.postgres_url)) as conn:
         failure = failure_of(
@@ -324,7 +322,6 @@ def test_thread_that_still_waits_in_its_driver_ends_quietly_with_the_run(world, 
     assert not unhandled
 
 
-@pytest.mark.breadth(reason="It forks a process, and waits for that in real time.")
 @pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
 def test_client_can_use_a_pool_of_processes_whose_workers_are_no_clients(world):
     assert world.postgres_url
@@ -332,7 +329,6 @@ def test_client_can_use_a_pool_of_processes_whose_workers_are_no_clients(world):
         assert world.run(lambda: pool.submit(current_scheduler).result(), timeout=10_000) == [None]
 
 
-@pytest.mark.breadth(reason="The gate checks the source lines of plain coroutines.")
 def test_report_names_the_line_in_an_async_generator():
     @asynccontextmanager
     async def transaction():

@@ -102,14 +102,12 @@ def costs():
 
 
 @pytest.mark.parametrize("sql", OF_ONE_OBJECT)
-@pytest.mark.breadth(reason="It checks a cost at three sizes. The gate compares the results.")
 def test_statement_on_one_object_costs_the_same_among_more_partitions(costs, sql):
     small, _, large = costs[0][sql]
     assert large <= 1.1 * small
 
 
 @pytest.mark.parametrize("sql", OF_HIERARCHY)
-@pytest.mark.breadth(reason="It checks a cost at three sizes. The gate compares the results.")
 def test_statement_on_a_hierarchy_is_linear_and_makes_no_more_lock_requests(costs, sql):
     small, medium, large = costs[0][sql]
     assert large - medium <= 1.08 * (medium - small)

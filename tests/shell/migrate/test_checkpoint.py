@@ -8,6 +8,7 @@ from contextlib import contextmanager
 import psycopg
 import pytest
 
+from tests.support.breadth import only_in_gate
 from tests.support.migrations import LEFTOVERS, migrate, on_newest_postgres, sql
 from tests.support.postgres.server import OLDEST_PEER_VERSION, REFERENCE_VERSION
 from tests.support.waiting import wait_until
@@ -97,23 +98,24 @@ READ_IN_FULL = {
         "ALTER TABLE whole ATTACH PARTITION {t} DEFAULT",
     ),
 }
-EVERY_PAIR = pytest.mark.parametrize(
-    ("peer_version", "direction"),
-    [
-        (REFERENCE_VERSION, "to txndb"),
-        (REFERENCE_VERSION, "to postgres"),
-        *(
-            pytest.param(
-                version, direction, marks=pytest.mark.breadth(reason="The gate has both kinds of journal.")
-            )
-            for version, direction in (
-                (OLDEST_PEER_VERSION, "to txndb"),
-                (OLDEST_PEER_VERSION, "to postgres"),
-                (REFERENCE_VERSION, "within txndb"),
-            )
-        ),
-    ],
+PAIRS = (
+    (REFERENCE_VERSION, "to txndb"),
+    (REFERENCE_VERSION, "to postgres"),
+    (OLDEST_PEER_VERSION, "to txndb"),
+    (OLDEST_PEER_VERSION, "to postgres"),
+    (REFERENCE_VERSION, "within txndb"),
 )
+REPEAT_REASON = "The gate makes the same check in another direction, and has both kinds of journal."
+both_directions = pytest.mark.parametrize(
+    "direction", only_in_gate(["to txndb"], ["to txndb", "to postgres"], reason=REPEAT_REASON)
+)
+
+
+def every_pair(*, in_gate):
+    """Run a test with each peer and direction, of which the gate has the first `in_gate`."""
+    repeat = pytest.mark.breadth(reason=REPEAT_REASON)
+    repeats = [pytest.param(*pair, marks=repeat) for pair in PAIRS[in_gate:]]
+    return pytest.mark.parametrize(("peer_version", "direction"), [*PAIRS[:in_gate], *repeats])
 
 
 @pytest.fixture
@@ -141,7 +143,7 @@ def start_and_compare(source, target, *options):
     return migrate(source, target, "--compare", *options)
 
 
-@EVERY_PAIR
+@every_pair(in_gate=2)
 def test_every_kind_of_change_after_a_comparison_refuses_the_cutover(pair):
     source, target = pair
     cases = LOOKED_UP | READ_IN_FULL
@@ -194,8 +196,7 @@ def busy_writer(url):
         writer.result()
 
 
-@EVERY_PAIR
-@pytest.mark.breadth(reason="The gate runs the cutovers that follow such a comparison.")
+@every_pair(in_gate=1)
 def test_comparison_beside_a_writer_finds_only_real_differences_and_the_cutover_reads_only_changes(
     pair, monkeypatch
 ):
@@ -217,7 +218,6 @@ def test_comparison_beside_a_writer_finds_only_real_differences_and_the_cutover_
     assert sql(source, LEFTOVERS) == sql(target, LEFTOVERS) == []
 
 
-@pytest.mark.breadth(reason="The gate compares beside a writer, and refuses each kind of change.")
 @on_newest_postgres
 def test_row_in_flight_during_one_comparison_is_read_by_the_next(databases, monkeypatch):
     source, target = databases
@@ -238,9 +238,8 @@ def test_row_in_flight_during_one_comparison_is_read_by_the_next(databases, monk
         assert listed(migrate(source, target, step, "--yes", exit_code=1), "databases differ") == {"t", "log"}
 
 
-@pytest.mark.breadth(reason="The gate refuses each kind of change in a table.")
 @on_newest_postgres
-@pytest.mark.parametrize("direction", ["to txndb", "to postgres"])
+@both_directions
 def test_lost_or_moved_slot_and_the_option_lead_to_the_full_comparison(pair):
     source, target = pair
     sql(source, PLAIN.format(t="t"))
@@ -266,7 +265,6 @@ def test_lost_or_moved_slot_and_the_option_lead_to_the_full_comparison(pair):
     )
 
 
-@pytest.mark.breadth(reason="The gate refuses each kind of change in a table.")
 @on_newest_postgres
 def test_difference_that_a_comparison_accepted_must_be_accepted_again(databases):
     source, target = databases
@@ -283,9 +281,8 @@ def test_difference_that_a_comparison_accepted_must_be_accepted_again(databases)
     assert "public.t had different values in the column v at an earlier" in migrate(*cutover, *accepted)
 
 
-@pytest.mark.breadth(reason="The gate refuses each kind of change in a table.")
 @on_newest_postgres
-@pytest.mark.parametrize("direction", ["to txndb", "to postgres"])
+@both_directions
 def test_tables_that_change_without_a_trace_or_were_created_anew_are_compared_in_full(pair):
     source, target = pair
     sql(
@@ -306,7 +303,6 @@ def test_tables_that_change_without_a_trace_or_were_created_anew_are_compared_in
     assert listed(output, "databases differ") == {"cache", "anew", "kinds"}
 
 
-@pytest.mark.breadth(reason="The gate runs the commands of the migration guide.")
 @on_newest_postgres
 def test_way_back_has_its_own_checkpoint_and_virtual_columns_have_none(databases):
     old, new = databases

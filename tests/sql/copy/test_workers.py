@@ -118,7 +118,6 @@ def test_copy_from_has_the_same_outcome_with_workers(seed):
     assert {type(outcome) for outcome in outcomes} == {list, tuple} and pool.task_count > 30
 
 
-@pytest.mark.breadth(reason="It starts a process, and the other tests pickle the same tasks.")
 def test_copy_from_has_the_same_outcome_with_a_real_worker():
     async def work():
         pool = ProcessPool(MemoryBudget(working_bytes=1 << 30), pytest.fail)

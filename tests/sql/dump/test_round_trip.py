@@ -165,7 +165,6 @@ CREATE VIEW pivoted AS SELECT * FROM crosstab('SELECT 1, 2, 3', 'VALUES (2)') AS
 """.encode()
 
 
-@pytest.mark.breadth(reason="The gate makes a round trip with a dump of the main kinds of objects.")
 @pytest.mark.process
 def test_xml_and_crosstab_round_trip(postgres_url: str, txndb_url: str) -> None:
     model = restored(postgres_url, "xml_model", XML_AND_CROSSTAB)
