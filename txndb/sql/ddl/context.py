@@ -172,6 +172,15 @@ class DdlContext:
         yield_point(VISIT_STEPS)
         return table_of(self.catalog, table.id)
 
+    @property
+    def loads_dump(self) -> bool:
+        """Whether `check_function_bodies` is off, as in every dump.
+
+        Dumps of version 15 may then have the children and partitions that PostgreSQL 18 refuses.
+        """
+        parameters = self.info.parameters
+        return parameters is not None and parameters.show("check_function_bodies") == "off"
+
     def changes_since(self, before: Catalog) -> Iterator[Change]:
         """Iterate over the changes that the statement has made by now, with yield points."""
         return with_yield_points(self.catalog.changes_since(before), VISIT_STEPS)

@@ -90,7 +90,7 @@ async def create_routine(c: DdlContext, node: CreateRoutine) -> str:
     _check_types(made)
     old = _same_signature(c, made)
     made = await store_routine(c, made, or_replace=node.or_replace)
-    if made.sql_body_kind or not c.info.parameters or c.info.parameters.show("check_function_bodies") == "on":
+    if made.sql_body_kind or not c.loads_dump:
         with located_in(body), routines_of(c.env).call_stack.settings(made.settings):
             if made.is_immutable and not made.sql_body_kind:  # Its names must resolve as when it runs.
                 major = stored_version(c.statement()).major

@@ -198,6 +198,9 @@ async def attach(c: DdlContext, table: TableDesc, action: ast.Attach) -> TableDe
         )
     child = with_stored_not_nulls(c.catalog, child)
     for column in child.columns:
+        if column.identity and not c.loads_dump:
+            message = f'table "{child.name}" being attached contains an identity column "{column.name}"'
+            raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, message)
         if column.not_null_constraint and passes_on_not_null(table, column.name):
             child = child.with_column(
                 replace(column, not_null_constraint=replace(column.not_null_constraint, local=False))

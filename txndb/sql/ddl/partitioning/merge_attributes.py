@@ -95,8 +95,7 @@ def _with_own(
             SqlState.INVALID_COLUMN_DEFINITION,
             f'column "{own.name}" is generated in the parent, and cannot have a default or another kind of generation',
         )
-    # PostgreSQL 18 also refuses a stored one, but dumps of version 15 can have it.
-    if own.generated and not handed.generated and (partition or own.is_computed_on_read):
+    if own.generated and not handed.generated and (partition or own.is_computed_on_read or not c.loads_dump):
         raise sql_error(
             SqlState.INVALID_COLUMN_DEFINITION, f'column "{own.name}" is not generated in the parent'
         )
@@ -182,7 +181,7 @@ def must_fit(c: DdlContext, child: TableDesc, parent: TableDesc) -> None:
                 message = f'the not-null constraint on column "{name}" of the child table is NO INHERIT or NOT VALID'
                 raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, message)
         # A query on the parent would read NULL from a column that is virtual only in the child.
-        must_match = column.generated or own.is_computed_on_read
+        must_match = column.generated or own.is_computed_on_read or not c.loads_dump
         if must_match and _generation(own) != _generation(column):
             raise sql_error(
                 SqlState.DATATYPE_MISMATCH,

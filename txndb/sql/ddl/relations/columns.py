@@ -333,7 +333,7 @@ async def set_identity(c: DdlContext, table: TableDesc, action: ast.SetIdentity)
     """Run ADD GENERATED … AS IDENTITY, SET GENERATED or DROP IDENTITY."""
     column = column_of(table, action.column)
     named = f'column "{column.name}" of relation "{table.name}"'
-    if column.has_parent_identity:
+    if column.has_parent_identity or (action.add and table.bound is not None and not c.loads_dump):
         raise sql_error(
             SqlState.INVALID_TABLE_DEFINITION, f"the identity of {named} can only be changed on its parent"
         )
