@@ -171,7 +171,7 @@ def path_exists(token: str) -> bool:
 
 def test_relative_links_are_not_broken() -> None:
     broken = []
-    for page in documents():
+    for page in [*documents(), ROOT / "CHANGELOG.md"]:  # The changelog may name code that is gone.
         for target in TARGET.findall(page.read_text("utf-8")):
             if "://" in target or target.startswith("mailto:"):
                 continue
