@@ -62,7 +62,7 @@ def formula_ms(formula):
 
 def test_transaction_with_a_foreign_key_takes_the_documented_round_trips():
     steps = dict(re.findall(r"^\| `([A-Z].*)` \| (.*) \|$", GUIDE, re.MULTILINE))
-    total = re.search(r"foreign key takes (.*) in the mode", GUIDE)[1]
+    total = re.search(r"foreign key takes (.*) at READ COMMITTED", GUIDE)[1]
     assert sum(map(formula_ms, steps.values())) == formula_ms(total) > 0
     world = start_cluster(3)
     world.at(1, "INSERT INTO users VALUES (3, 0)", "ALTER TABLE orders SPLIT AT VALUES (0)")
