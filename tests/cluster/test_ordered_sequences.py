@@ -7,6 +7,7 @@ import pytest
 from tests.support.cluster.ordered_sequences import NEXT, OrderedWorld
 from txndb.cluster.wire.messages import SequenceRequest, SequenceResponse
 from txndb.errors import TxndbError
+from txndb.txn.coordinator import Transaction
 
 UNORDERED = "SET txndb.ordered_sequences = off"
 
@@ -186,3 +187,16 @@ def test_malformed_and_unexpected_messages_are_ignored():
     ):
         world.hosts[1].incarnation.call_soon(world.node(2).send, 3, item)
     assert world.draw(2, 3) == [2, 3]
+
+
+def test_stop_does_not_wait_for_a_resignation_whose_commit_has_lost_its_quorum(monkeypatch):
+    """When all nodes are stopped together, the others may be gone just after the source has sent that commit."""
+    world = OrderedWorld()
+    commit = Transaction.commit
+
+    def commit_and_lose_the_others(txn, *args, **options):
+        world.loop.call_soon(world.isolate, 3)
+        return commit(txn, *args, **options)
+
+    monkeypatch.setattr(Transaction, "commit", commit_and_lose_the_others)
+    world.run(world.node(3).sql.sequence_peers.resign(), bound_s=2)

@@ -20,6 +20,8 @@ from txndb.sql.executor.sequences.source import SequenceSource
 SUBJECT: Final = "sequence blocks"
 DRAW_TIMEOUT_S: Final = 1.0
 """A source that has not answered after this long loses its role."""
+RESIGN_S: Final = 1.0
+"""The longest that giving up the roles may delay a stop. The remaining ones are taken over as after a crash."""
 
 
 class SequencePeers:
@@ -106,4 +108,7 @@ class SequencePeers:
     async def resign(self) -> None:
         """Stop being a source, if there are nodes that could take over."""
         if self._node.live_peers:
-            await self._source.resign()
+            # Canceling would wait for a commit in flight. The task ends with the node at the latest.
+            await asyncio.wait(
+                [self._node.spawn(self._source.resign(), "resign sequences")], timeout=RESIGN_S
+            )

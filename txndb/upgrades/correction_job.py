@@ -119,7 +119,7 @@ async def _correct_in_session(
         services, "upgrade", ROOT_ROLE_ID, outdated.database_id, search_path
     )
     node = ast.Reindex(ObjectKind.TABLE, ast.Name(("",)))
-    source = Source(f"-- correct {description}")
+    source = Source(f"UPGRADE {description}")
 
     async def run_transaction() -> None:
         await session.transactions.autocommit(

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
 from collections.abc import Container, Coroutine, Iterator
-from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from txndb.errors import best_effort
@@ -15,8 +13,6 @@ from txndb.txn.gather import gather
 
 TALLY_US: Final = 60_000_000
 """The role moves to a node that has drawn most of the values during this time."""
-RESIGN_S: Final = 1.0
-"""The longest that giving up the roles may delay a stop. The remaining ones are taken over as after a crash."""
 RESIGNED_AT_ONCE: Final = 32
 
 
@@ -74,12 +70,8 @@ class SequenceSource:
         """Give up all roles before a stop, so that no caller has to wait out a lease."""
         self._is_stopping = True
         sequences = self._cache.sourced()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(RESIGN_S):
-                for first in range(0, len(sequences), RESIGNED_AT_ONCE):
-                    await gather(
-                        [self._pass_on(one, 0) for one in sequences[first : first + RESIGNED_AT_ONCE]]
-                    )
+        for first in range(0, len(sequences), RESIGNED_AT_ONCE):
+            await gather([self._pass_on(one, 0) for one in sequences[first : first + RESIGNED_AT_ONCE]])
 
     async def _pass_on(self, sequence: SequenceDesc, successor: int) -> None:
         with best_effort():
