@@ -25,9 +25,9 @@ def test_values_follow_one_another_on_all_nodes_unless_they_are_cached(options, 
     assert OrderedWorld(options).draw(1, 2, 3, 1) == values
 
 
-def test_mode_postgres18_orders_sequences():
+def test_sequences_are_ordered_by_default():
     world = OrderedWorld()
-    world.at(1, "ALTER ROLE root RESET ALL", "ALTER ROLE root SET txndb.compatibility = postgres18")
+    world.at(1, "ALTER ROLE root RESET ALL")
     assert world.draw(1, 2) == [2, 3]
 
 

@@ -417,7 +417,9 @@ def test_types_and_definitions_are_shown_as_by_psql(node_url: str) -> None:
         for command in commands:
             dispatch(runner, command)
         psql = ["psql", "-X", "--csv", url, *(f"-c{command}" for command in commands)]
-        assert "".join(output) == subprocess.check_output(psql, text=True, timeout=60)
+        expected = subprocess.check_output(psql, text=True, timeout=60)
+        # Before version 17, psql takes the NOT NULL constraint of a domain for a check.
+        assert "".join(output) == expected.replace("NOT NULL CHECK", "CHECK")
 
 
 @pytest.mark.parametrize(

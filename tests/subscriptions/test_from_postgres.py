@@ -271,7 +271,10 @@ def test_psql_and_pg_dump_show_a_subscription_without_its_password(sides, node):
     subscribe(pub, sub)
     url = make_conninfo(node.url, dbname=sub.info.dbname)
     connection = f"host=127.0.0.1 port={pub.info.port} dbname={pub.info.dbname} user=root"
-    assert run("psql", url, "-XAtc", r"\dRs+").decode() == f"s|root|t|{{p}}|f|f|d|f|on|{connection}|0/0\n"
+    assert (
+        run("psql", url, "-XAtc", r"\dRs+").decode()
+        == f"s|root|t|{{p}}|f|off|d|f|any|t|t|f|on|{connection}|0/0\n"
+    )
     (statement,) = [
         line for line in run("pg_dump", url).decode().splitlines() if "CREATE SUBSCRIPTION" in line
     ]

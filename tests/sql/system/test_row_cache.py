@@ -62,8 +62,7 @@ def test_cached_rows_equal_those_built_from_scratch(seed):
 
     async def scenario():
         database = Database()
-        open_session = database.postgres18_session if seed % 2 else database.session
-        writer, reader = await open_session(), await open_session()
+        writer, reader = await database.session(), await database.session()
         assert not (await outcome(writer, SETUP)).error
         for _ in range(ROUNDS):
             await writer.execute("BEGIN")
