@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -13,10 +14,12 @@ import pytest
 from psycopg.types import TypeInfo
 
 from tests.support.golden import golden_paths, run_golden_text
+from tests.support.postgres.server import find_postgres
 from tests.support.sql.harness import Database
 from txndb.server.pg.listener import PgServer
 
 BOUND_S = 60
+PSQL_VERSION = 15
 
 
 async def _serve() -> tuple[PgServer, int]:
@@ -25,10 +28,19 @@ async def _serve() -> tuple[PgServer, int]:
     return server, await server.start("127.0.0.1", 0)
 
 
-async def _psql(port: int, script: str) -> str:
+def _find_psql() -> str:
+    """Return the psql whose layout the golden files have, or skip the test."""
+    for directory in (None, find_postgres(PSQL_VERSION)):
+        program = shutil.which("psql", path=directory)
+        if program and f" {PSQL_VERSION}." in subprocess.check_output([program, "--version"], text=True):
+            return program
+    pytest.skip(f"psql {PSQL_VERSION} is not installed (Debian: postgresql-client-{PSQL_VERSION})")
+
+
+async def _psql(program: str, port: int, script: str) -> str:
     """Run a script with psql, and return its output and errors without trailing spaces."""
     process = await asyncio.create_subprocess_exec(
-        "psql",
+        program,
         f"postgresql://root@127.0.0.1:{port}/defaultdb",
         "--no-psqlrc",
         stdin=asyncio.subprocess.PIPE,
@@ -44,12 +56,11 @@ async def _psql(port: int, script: str) -> str:
 @pytest.mark.golden
 @pytest.mark.parametrize("path", golden_paths("pgcatalog"), ids=lambda path: path.stem)
 def test_psql_output_matches_the_golden_files(path: Path) -> None:
-    if shutil.which("psql") is None:
-        pytest.skip("psql is not installed (Debian: postgresql-client)")
+    program = _find_psql()
     with asyncio.Runner() as runner:
         server, port = runner.run(_serve())
         try:
-            run_golden_text(path, lambda script: runner.run(_psql(port, script + "\n")))
+            run_golden_text(path, lambda script: runner.run(_psql(program, port, script + "\n")))
         finally:
             runner.run(server.close())
 
