@@ -107,8 +107,6 @@ def read_arguments(
         settings["lock_timeout"] = lock_timeout_of(timeout)
     for text in (parsed.user, parsed.password, parsed.database, *settings, *settings.values()):
         text_bytes(text)
-    if parsed.embedded:  # A new embedded database takes its versions from the mode.
-        parsed = msgspec.structs.replace(parsed, settings=tuple(settings.items()))
     return parsed, ConnectOptions(paramstyle, autocommit, settings)
 
 

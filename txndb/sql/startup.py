@@ -84,7 +84,7 @@ def _warn_of_other_stems(session: Session, catalog: Catalog) -> None:
         return
     if any(map(has_lexemes, catalog.tables(info.database_id))):
         message = f"the dump has lexemes with the stems of PostgreSQL {versions.stemmer_version}"
-        hint = f"Restore it into a database with {versions}, or compute the lexemes again."
+        hint = f"Restore it into a database with STEMMER_VERSION {versions.stemmer_version}, or compute the lexemes again."
         session.notices.add(Notice("WARNING", SqlState.WARNING, message, hint=hint), may_refuse=False)
 
 

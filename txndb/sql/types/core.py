@@ -152,7 +152,7 @@ class Precedence(Enum):
 class TypeDefinition(msgspec.Struct, frozen=True):
     """A built-in type. Its oids, name and category are those of PostgreSQL's pg_type.
 
-    The defaults are right for a new type, which only has to state `since`.
+    The defaults are right for a new type.
     """
 
     oid: int

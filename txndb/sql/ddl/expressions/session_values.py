@@ -30,7 +30,7 @@ def uses_session_values(st: BindContext, table: TableDesc, definition: Definitio
 
 
 def check_session_values(c: DdlContext, before: Catalog) -> None:
-    """After any DDL, raise 42P17 or warn if a table has gained such a definition that it does not inherit."""
+    """After any DDL, raise 42P17 if a table has gained such a definition that it does not inherit."""
     for was, table in c.changes_since(before):
         if not isinstance(table, TableDesc):
             continue
