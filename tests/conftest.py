@@ -6,7 +6,7 @@ import gc
 import signal
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 
 import pytest
 from hypothesis import HealthCheck, given, settings, strategies
@@ -39,6 +39,17 @@ def pytest_configure() -> None:
     settings.load_profile("suite")
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep the garbage collector from visiting the modules and tests, which live until the session ends."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Schedule tests that start subprocesses first, so that their idle time overlaps with CPU-bound tests and the
     suite finishes sooner.
@@ -47,7 +58,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_collection_finish() -> None:
-    """Run a trivial Hypothesis test before the fixture `freeze_existing_objects` calls `gc.freeze()`.
+    """Run a trivial Hypothesis test before `pytest_collection` calls `gc.freeze()`.
 
     On its first run, Hypothesis asks the garbage collector which objects refer to its random generator. The collector
     does not report frozen objects, so that lookup must happen before any are frozen.
@@ -59,9 +70,9 @@ def pytest_collection_finish() -> None:
 def freeze_existing_objects() -> Iterator[None]:
     """Exclude existing objects from garbage collection, to speed up the frequent collections in simulations.
 
-    The collection at the end reports a socket or file that was left open in the module that opened it.
+    The collection at the end reports a socket or file that was left open in the module that opened it. It also
+    leaves no garbage for the next module to freeze.
     """
-    gc.collect()
     gc.freeze()
     yield
     gc.collect()
