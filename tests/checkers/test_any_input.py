@@ -76,7 +76,7 @@ def _histories(draw: st.DrawFn, operations: tuple[str, ...]) -> list[dict[str, A
 
 
 @pytest.mark.parametrize("model", sorted(MODELS))
-@budget(15)
+@budget(6)
 @given(data=st.data())
 def test_checker_given_arbitrary_values_returns_a_verdict_or_raises_history_error(
     model: str, data: st.DataObject

@@ -17,12 +17,21 @@ def python_blocks(page):
 BUGGY, FIX = python_blocks("tutorial/finding-a-bug.md")
 FIXED = re.sub(r"\(balance,\) = .*\n", FIX, BUGGY)
 REPEAT = 'repeat with: pytest "test_it.py::test_transfers" --txndb-seed=1'
+
+
+def with_option(test, option):
+    """Add an argument to the call of `explore`, with which the test ends."""
+    return f"{test.rstrip().removesuffix(')')}, {option})\n"
+
+
+UNSHRUNK = with_option(FIXED, "shrink_runs=0")
+"""The tutorial shows a shrunk report only for its first bug."""
 TUTORIAL_STEPS = {
     "lost update": (BUGGY, ["the invariant failed", "and 0 faults.\n", REPEAT]),
     "README": (python_blocks("../README.md")[1], ["the invariant failed", "and 0 faults.\n"]),
-    "fixed": (FIXED, ["1 passed in"]),
-    "unsorted": (FIXED.replace("sorted", ""), ["deadlock detected"]),
-    "two commits": (FIXED.replace("conn.commit()", "    conn.commit()"), ["the invariant failed"]),
+    "fixed": (with_option(FIXED, "seeds=10"), ["1 passed in"]),
+    "unsorted": (UNSHRUNK.replace("sorted", ""), ["deadlock detected"]),
+    "two commits": (UNSHRUNK.replace("conn.commit()", "    conn.commit()"), ["the invariant failed"]),
 }
 
 FASTAPI, DJANGO, _ = python_blocks("guides/testing-your-application.md")[:3]
@@ -40,6 +49,11 @@ def test_tutorial_step_has_the_described_result(tmp_path, step):
     assert_prints(tmp_path, *TUTORIAL_STEPS[step])
 
 
+@pytest.mark.breadth(reason="The gate runs the first ten of these seeds.")
+def test_fixed_test_of_the_tutorial_passes_with_all_its_seeds(tmp_path):
+    assert_prints(tmp_path, FIXED, ["1 passed in"])
+
+
 def copy_shop(project, directory, monkeypatch):
     """Copy a project, which becomes the package `shop`."""
     shutil.copytree(Path(__file__).with_name("projects") / project, directory / "shop")
@@ -50,7 +64,7 @@ def copy_shop(project, directory, monkeypatch):
 @pytest.mark.parametrize("project", WEB_TESTS)
 def test_guide_finds_the_race_in_a_web_application(tmp_path, monkeypatch, project):
     copy_shop(project, tmp_path, monkeypatch)
-    tests = WEB_TESTS[project].rstrip().removesuffix(")") + ", operations=1, shrink_runs=0)"
+    tests = with_option(WEB_TESTS[project], "operations=1, shrink_runs=0")
     assert_prints(tmp_path, tests, ["the invariant failed", "SELECT id, stock FROM"])
 
 
@@ -60,5 +74,5 @@ def test_corrected_django_application_passes_twice_in_one_process(tmp_path, monk
     copy_shop("django_shop", tmp_path, monkeypatch)
     views = tmp_path / "shop/urls.py"
     views.write_text(views.read_text().replace("objects.get(", "objects.select_for_update().get("))
-    test = DJANGO.replace("txndb_world", fixture).rstrip().removesuffix(")") + ", seeds=3)\n"
+    test = with_option(DJANGO.replace("txndb_world", fixture), "seeds=3")
     assert_prints(tmp_path, test + test.replace("sold_once", "sold_once_again"), ["2 passed in"])

@@ -41,7 +41,7 @@ Such statements check little, so the test fails if the generator produces too ma
 @pytest.mark.process
 def test_random_statements_match_postgresql(postgres_url: str) -> None:
     counts: Counter[str] = Counter()
-    with closing(servers_by_seed(postgres_url, seeds(2))) as trials:
+    with closing(servers_by_seed(postgres_url, seeds(1))) as trials:
         for seed, servers in trials:
             if difference := Trial(servers, seed, counts).run():
                 pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)

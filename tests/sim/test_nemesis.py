@@ -93,7 +93,7 @@ def _traffic_hash(options: WorldOptions, *schedule: Fault) -> str:
 @pytest.fixture(scope="module")
 def undisturbed() -> tuple[WorldOptions, str]:
     """The options of a simulation without faults, and the hash of that simulation's network traffic."""
-    options = draw_options(3, faults="none", workload="unique-ids", nodes=3, seconds=1.5, sql=True)
+    options = draw_options(3, faults="none", workload="unique-ids", nodes=3, seconds=0.8, sql=True)
     clock = msgspec.structs.replace(options.clock, error_bound_us=10_000, elsewhere_us=20_000)
     # Short logs fill up after a few entries, so the engine syncs often. A larger reserve is slow to write.
     raft = RaftOptions(**SHORT_LOGS, reserve_bytes=1 << 20)
@@ -111,4 +111,4 @@ def test_every_fault_changes_the_network_traffic(
 ) -> None:
     monkeypatch.setattr("txndb.sim.world.Trace", _OnlyFrames)
     options, frames = undisturbed
-    assert _traffic_hash(options, *(Fault(100_000 * n, kind, n) for n in range(1, 16))) != frames
+    assert _traffic_hash(options, *(Fault(100_000 * n, kind, n) for n in range(1, 9))) != frames

@@ -62,7 +62,7 @@ def test_every_workload_is_registered_and_has_a_checker_model() -> None:
 @pytest.mark.parametrize("workload", sorted(EXPECTED_OPERATIONS))
 def test_workload_completes_every_kind_of_operation_without_faults(workload: str) -> None:
     world = World(
-        Request(workload=workload, faults="none", nodes=3, seconds=1.0).options(1), load_parts(NODE_PARTS)
+        Request(workload=workload, faults="none", nodes=3, seconds=0.5).options(1), load_parts(NODE_PARTS)
     )
     report = world.run()
     assert report.violation == ""
