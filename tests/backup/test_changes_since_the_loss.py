@@ -75,6 +75,7 @@ def lose_members(conn, definition, restore_from=None, loss="DROP TABLE member"):
     return f"RESTORE TABLE member {source}"
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("source", ["history", "backup"])
 @pytest.mark.parametrize(
     "layout", ["", "TABLESPACE g", "PARTITION BY LIST (id); CREATE TABLE rest PARTITION OF member DEFAULT"]
@@ -92,6 +93,7 @@ def test_indexes_and_generated_columns_follow_a_replaced_function(one, tmp_path,
     assert rows(one, "INSPECT DATABASE") == []
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize(
     ("definition", "expected"),
     [

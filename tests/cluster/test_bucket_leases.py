@@ -158,6 +158,7 @@ def test_a_members_own_word_replaces_the_sql_address_of_its_previous_process():
     assert addresses() == {"db2:7500"}
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("gateway", [1, 2])
 @pytest.mark.parametrize(
     "statements",

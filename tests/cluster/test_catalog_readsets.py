@@ -49,6 +49,7 @@ def _run_without_waiting(world: LeaseWorld, number: int, *statements: str) -> No
     assert world.loop.now_us - since_us < NO_WAIT_S * 1e6
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("gateway", [1, 3])
 @pytest.mark.parametrize("done", ["SELECT 1", "SELECT k FROM t", "INSERT INTO t VALUES (2, 20)"])
 def test_d9_ddl_does_not_wait_for_an_idle_transaction_on_other_tables(

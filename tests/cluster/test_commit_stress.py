@@ -18,6 +18,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.breadth import first_seeds_in_gate
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 from txndb.cluster.node import Node
 from txndb.encoding.locations import IndexLocation
@@ -192,7 +193,7 @@ class Storm(LeaseWorld):
             assert sum(key.startswith(counter_key + b"i") for key in stored) <= 1
 
 
-@pytest.mark.parametrize("seed", [2, 3])
+@pytest.mark.parametrize("seed", first_seeds_in_gate(1, [2, 3]))
 def test_commits_are_atomic_and_match_their_reported_outcome(seed: int) -> None:
     storm = Storm(seed)
     storm.run_with_faults(400)

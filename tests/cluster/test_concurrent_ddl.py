@@ -29,6 +29,7 @@ def sqlstate_of(world, task):
     return caught.value.code
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("isolation", ["SERIALIZABLE", "READ COMMITTED"])
 @pytest.mark.parametrize("has_savepoint", [False, True])
 def test_transactions_that_index_one_table_wait_for_each_other_and_all_commit(

@@ -200,6 +200,7 @@ def test_pipeline_of_do_nothing_keeps_only_the_locks_of_its_new_rows():
     assert outcome_behind(other, one, "INSERT INTO tag (n) VALUES (3)") == "23505"
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", LEVELS[:2])
 @pytest.mark.parametrize("rows", ["VALUES (1)", "VALUES (1), ({})", "SELECT unnest(ARRAY[{}, 1, 1])"])
 def test_do_nothing_keeps_no_lock_on_an_existing_key(rows, level):

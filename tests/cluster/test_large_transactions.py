@@ -92,6 +92,7 @@ def test_W2_lock_escalation_skips_keys_locked_by_other_transactions_and_tables_w
     assert world.node(2).memory.bytes == 0
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", LEVELS)
 @pytest.mark.parametrize("earlier", ["FOR SHARE", "FOR KEY SHARE", "FOR UPDATE"])
 def test_W2_rollback_to_a_savepoint_keeps_an_escalated_lock_that_covers_an_earlier_row_lock(level, earlier):

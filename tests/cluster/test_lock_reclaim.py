@@ -4,6 +4,7 @@ from unittest import mock
 
 import pytest
 
+from tests.support.breadth import only_in_gate
 from tests.support.cluster.clients import OK, POSTGRES_18, WAITS, Client
 from tests.support.cluster.lease_world import TABLES_RANGE, LeaseWorld, dispose_worlds, leased
 from txndb.cluster import node as cluster_node
@@ -52,6 +53,7 @@ def free_rows(world):
     return [key for (key,) in world.at(3, FREE_ROWS)]
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
 @pytest.mark.parametrize("fault", ["restart", "pause", "isolate"])
 def test_open_transaction_keeps_its_locks_and_commits(world, level, fault):
@@ -75,7 +77,14 @@ def test_locks_survive_repeated_elections_with_their_modes(world):
     client.do("COMMIT")
 
 
-@pytest.mark.parametrize("delay_us", range(0, 9000, 1000))
+@pytest.mark.parametrize(
+    "delay_us",
+    only_in_gate(
+        range(0, 9000, 2000),
+        range(0, 9000, 1000),
+        reason="The gate kills the leader at every other one of these times.",
+    ),
+)
 @pytest.mark.parametrize(
     "statements",
     [
@@ -286,6 +295,7 @@ def test_waiter_with_a_long_lock_timeout_survives_a_new_leader(world, event):
     assert (holder.send("ROLLBACK", within_s=5), waiter.outcome(5)) == (OK, OK), waiter.error
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("node", [2, 3])
 @pytest.mark.parametrize("delay_us", [0, 400])
 def test_leader_dies_during_a_split(world, node, delay_us):

@@ -87,6 +87,7 @@ def test_fetch_waits_and_returns_the_newest_version_if_it_still_matches(table):
     assert locked_ids(world) == [1, 2, 4, 5]
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", ["READ COMMITTED", "SERIALIZABLE"])
 @pytest.mark.parametrize("limit", ["", "LIMIT 2"])
 def test_skip_locked_passes_the_rows_that_others_have_taken_since(level, limit):

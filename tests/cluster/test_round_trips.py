@@ -182,6 +182,7 @@ def test_B7_blocked_pipeline_keeps_no_new_locks_on_rows_after_the_blocked_row(be
     assert world.execute(second, "COMMIT", "SELECT sum(v) FROM parents") == [(5,)]
 
 
+@pytest.mark.each_value_in_gate
 @both_levels
 @pytest.mark.parametrize(
     "sql",

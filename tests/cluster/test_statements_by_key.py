@@ -121,7 +121,7 @@ def connect(layout, gateway, setting="on", *, has_snapshot_isolation=False):
     world.at(LEASEHOLDER, *SCHEMA, *LAYOUTS[layout])
     if has_snapshot_isolation:
         world.at(LEASEHOLDER, "ALTER ROLE root SET txndb.compatibility = postgres18")
-    world.wait(3)
+    world.wait(1)
     connection = world.connect(gateway)
     world.execute(connection, f"SET txndb.batch_statements = {setting}")
     return world, connection
@@ -162,6 +162,7 @@ def outcomes(monkeypatch):
     return collected
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("gateway", [LEASEHOLDER, OTHER_NODE], ids=["local", "remote"])
 @pytest.mark.parametrize(("layout", "timeout"), [*((name, "0") for name in LAYOUTS), ("split", "1h")])
 def test_random_statements_give_the_replies_and_locks_of_the_general_executor(
@@ -204,6 +205,7 @@ def replies_under_snapshot_isolation(seed, layout, gateway, setting):
     return answers + [world.execute(connection, sql) for sql in CONTENTS]
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("gateway", [LEASEHOLDER, OTHER_NODE], ids=["local", "remote"])
 @pytest.mark.parametrize(
     "layout", only_in_gate(["split"], LAYOUTS, reason="The gate compares the other layouts at SERIALIZABLE.")
@@ -226,6 +228,7 @@ INSERT_CHILD = "INSERT INTO items (owner, id) VALUES ({}, 1)"
 REPLACE_OWNER = ("DELETE FROM owners WHERE id = 1", "INSERT INTO owners VALUES (1, '1')")
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("gateway", [LEASEHOLDER, OTHER_NODE], ids=["local", "remote"])
 @pytest.mark.parametrize(
     ("changes", "sql", "expected"),
@@ -276,6 +279,7 @@ def test_batched_statement_starts_again_if_another_changes_its_row_while_it_paus
     assert [world.finish(one).rows for one in running] == [[(4,)], [(3,)]]
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", ["READ COMMITTED", "SERIALIZABLE"])
 @pytest.mark.parametrize(
     ("gateway", "requests"), [(LEASEHOLDER, 0), (OTHER_NODE, 1)], ids=["local", "remote"]
@@ -318,6 +322,7 @@ def test_statement_that_waits_for_a_lock_sees_the_committed_row_and_obeys_its_ti
     assert world.finish(waiting).rows == [("xxx",)]
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("timeout_s", [0.2, 0.8], ids=["short", "longer than a batch"])
 @pytest.mark.parametrize("begin", ["SELECT", "BEGIN ISOLATION LEVEL READ COMMITTED"])
 def test_waiting_statement_ends_at_its_transaction_timeout(begin, timeout_s):
@@ -333,6 +338,7 @@ def test_waiting_statement_ends_at_its_transaction_timeout(begin, timeout_s):
     assert world.execute(holder, "COMMIT", "SELECT note FROM owners WHERE id = 1") == [("xx",)]
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
 @pytest.mark.parametrize(
     ("changes", "expected"),

@@ -71,6 +71,7 @@ def test_statement_gets_one_notice_after_a_second_of_waiting_for_an_idle_transac
         assert not notices
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("statement", ["ALTER TABLE t ADD w INT", "CREATE INDEX ON t (v)", "BEGIN; LOCK t"])
 @pytest.mark.parametrize("last", ["SELECT", "SELECT pg_sleep(9)"])
 def test_request_for_a_metadata_lock_is_told_of_its_idle_or_busy_blocker(statement: str, last: str) -> None:
@@ -198,6 +199,7 @@ def test_contention_table_is_limited_in_size_and_age(
     assert world.at(1, summary) == [(0, None)]
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("timeout_ms", [1500, 2000])
 @pytest.mark.parametrize("locking", [WRITE, "SELECT pg_advisory_xact_lock(1)"])
 def test_short_lock_timeout_names_the_idle_transaction_in_its_error(locking, timeout_ms):

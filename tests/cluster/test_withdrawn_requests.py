@@ -33,6 +33,7 @@ def cancel_behind_holder(world, level, statement, *earlier):
     return holder, waiter
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", LEVELS)
 @pytest.mark.parametrize(
     "statement", ["UPDATE t SET v = 0 WHERE k = 2", "SELECT FROM t WHERE k = 2 FOR SHARE", LOCK_TABLE]
@@ -44,6 +45,7 @@ def test_canceled_request_leaves_the_queue_before_the_rollback(world, level, sta
     waiter.do("ROLLBACK TO s", "UPDATE t SET v = 21 WHERE k = 2", "COMMIT")
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", ["READ COMMITTED", "SERIALIZABLE"])
 @pytest.mark.parametrize("statement", ["DELETE FROM t WHERE k = 2", "DELETE FROM t WHERE k >= 2"])
 @pytest.mark.parametrize("splits", [False, True], ids=["one range", "split"])

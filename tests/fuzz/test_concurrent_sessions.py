@@ -65,7 +65,7 @@ def test_same_fuzzer_seed_produces_the_same_statements_replies_and_timings() -> 
     assert run_script(generate(1)) == run_script(generate(1))
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(2, range(1, 7)))
+@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(1, 7)))
 def test_concurrent_sessions_get_the_same_replies_without_shortcuts(seed: int) -> None:
     histories = [run_script(replace(generate(seed), has_shortcuts=setting)) for setting in (True, False)]
     assert [history.failure for history in histories] == ["", ""]

@@ -18,6 +18,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from tests.support.breadth import only_in_gate
 from txndb.clock import Clock
 from txndb.errors import InternalError, RetryError
 from txndb.pgwire import frontend
@@ -332,7 +333,12 @@ def test_idle_session_timeout_starts_after_a_fast_path_statement_completes(pair)
     assert b"C57P05" in client.reader.read()
 
 
-@pytest.mark.parametrize("first", ["SELECT 1", "BEGIN"])
+@pytest.mark.parametrize(
+    "first",
+    only_in_gate(
+        ["BEGIN"], ["SELECT 1", "BEGIN"], reason="The gate streams the same result in a transaction block."
+    ),
+)
 def test_fast_path_matches_the_regular_path_when_a_primary_key_lookup_streams_a_large_result(pair, first):
     _, _, (fast, regular) = pair
     keys = ", ".join(map(str, range(900)))
@@ -358,6 +364,7 @@ def test_idle_session_frees_the_memory_of_its_last_result(pair):
     ]
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("in_block", [False, True])
 @pytest.mark.parametrize("ending", ["statement_timeout = 30", "lock_timeout = 30", "cancel"])
 def test_fast_path_matches_the_regular_path_when_a_lock_wait_is_interrupted(pair, ending, in_block):

@@ -31,7 +31,7 @@ from txndb.sim.cli import command
 from txndb.sim.run import Request
 from txndb.sim.world import Report
 
-IN_GATE = "T2 S1 G1 G8 stale-lease ack-before-persist L1 L2 P1 M3 M4 K8 A1 D11 U4 I1-catalog B2 Q4 Z6"
+IN_GATE = "T2 S1 G1 stale-lease ack-before-persist L2 P1 M4 K8 A1 D11 U4 I1-catalog B2 Q4 Z6"
 """The gate runs these canaries, and `make release-check` runs the others."""
 
 

@@ -89,6 +89,7 @@ def test_no_statement_runs_after_the_client_disconnects(seed: int) -> None:
     run_async(run())
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
 def test_failed_transaction_rejects_statements_until_it_ends(seed: int, end: str) -> None:

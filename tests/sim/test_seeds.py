@@ -37,7 +37,7 @@ def _check(request: Request, seed: int) -> None:
     assert report.operations["ok"] > 0
 
 
-@pytest.mark.parametrize("seed", [101, 102])
+@pytest.mark.parametrize("seed", first_seeds_in_gate(1, [101, 102]))
 def test_transaction_layer_has_no_violations_under_all_faults(seed: int) -> None:
     _check(Request(seconds=3.0, parts=KV), seed)
 

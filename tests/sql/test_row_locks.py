@@ -113,6 +113,7 @@ def test_plain_serializable_read_has_the_same_lock_conflicts_as_select_for_share
         assert answer == (("55P03" if wait == "NOWAIT" else []) if conflict else [1]), (first, strength)
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("begin", [COMMITTED, SERIALIZABLE])
 @pytest.mark.parametrize(
     ("table", "column"), [("parent", "k"), ("parent", "u"), ("parts", "p"), ("part", "p")]

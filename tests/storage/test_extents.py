@@ -94,7 +94,7 @@ def random_batch(rng, now):
     return batch
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(4, range(12)))
+@pytest.mark.parametrize("seed", first_seeds_in_gate(2, range(12)))
 def test_z4_extents_change_no_result_across_writes_divisions_collections_and_restarts(seed, monkeypatch):
     monkeypatch.setattr(extents, "EXTENT_BYTES", 400)
     monkeypatch.setattr(extents, "ROUNDING_TS", 3)

@@ -10,13 +10,14 @@ from unittest.mock import patch
 
 import pytest
 
+from tests.support.breadth import first_seeds_in_gate
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
 from txndb.storage.rocks import FLUSH_GAPS, RocksEngine
 from txndb.storage.rocks_cursor import GAP_ENTRIES_MIN
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", first_seeds_in_gate(2, range(4)))
 def test_rocksdb_cursor_matches_the_memory_engine_across_deleted_and_overwritten_keys(
     seed: int, tmp_path: Path
 ) -> None:

@@ -12,6 +12,7 @@ from collections import defaultdict
 import pytest
 
 from tests.support import tiers
+from tests.support.breadth import only_in_gate
 from tests.support.durations import FIXTURES, Key
 from tests.support.skips import ROOT
 
@@ -204,6 +205,14 @@ def test_breadth_marker_needs_a_reason(request, monkeypatch, arguments):
     monkeypatch.setattr(request.node, "own_markers", [pytest.mark.breadth(**arguments).mark])
     with pytest.raises(pytest.UsageError, match="marked as breadth without a reason"):
         tiers.case_of(request.node)
+
+
+@pytest.mark.each_value_in_gate
+@pytest.mark.parametrize("level", only_in_gate("ab", "abc", reason="It shows that this mark is kept."))
+@pytest.mark.parametrize(("number", "rows"), [(1, []), pytest.param(2, [2], id="two"), (3, [])])
+def test_gate_has_each_value_of_crossed_parameters_in_few_combinations(request, level, number, rows):
+    is_in_gate = request.node.get_closest_marker("breadth") is None
+    assert is_in_gate == ((level, number) in {("a", 1), ("b", 2), ("a", 3)})
 
 
 def test_budget_below_the_cost_of_the_required_tests_is_an_error():

@@ -29,7 +29,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import durations
+from tests.support import breadth, durations
 from tests.support.durations import FIXTURES, Costs, Key
 
 CUTOFFS_FILE = Path("tests/cutoffs.json")
@@ -201,7 +201,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_collection_modifyitems(
     session: pytest.Session, config: pytest.Config, items: list[pytest.Item]
 ) -> None:
-    """Add the markers `slow` and `unrecorded`, before `-m` selects by them."""
+    """Add the markers `breadth`, `slow` and `unrecorded`, before `-m` selects by them."""
+    for item in items:
+        breadth.mark_further_combination(item)
     cases = [case_of(item) for item in items]
     if config.getoption("fit_budgets"):
         if session.testsfailed or config.args_source is pytest.Config.ArgsSource.ARGS:

@@ -62,6 +62,7 @@ def check_reads(rng, buffer, savepoint, expected):
     assert buffer.first_key(start, end, savepoint) == (in_span[0][0] if in_span else None)
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("memory_bytes", [1, 700, 4000, 1_000_000])
 @pytest.mark.parametrize("seed", first_seeds_in_gate(2, range(8)))
 def test_W1_buffer_can_be_read_at_or_rolled_back_to_a_savepoint(seed, memory_bytes):

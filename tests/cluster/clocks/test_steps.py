@@ -153,6 +153,7 @@ def set_all_clocks(world, jump_us):
         host.clock.jump(jump_us)
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("error_us", [0, 1_000], ids=["no error", "fixed error"])
 @pytest.mark.parametrize("step_us", [5_000, -5_000, 45_000, -45_000])
 def test_t8_small_steps_of_a_shared_clock_fail_no_statement_and_hide_no_commit(step_us, error_us):

@@ -71,6 +71,7 @@ def test_strpos_with_a_long_substring_is_not_sent_to_duckdb(connection, probe):
     assert "strpos" not in compare(connection, probe, "SELECT sum(strpos(body, repeat('x', 300))) FROM t")
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("further", ["t.b <> u.b", "t.b + u.b = 0", "(t.b = u.id OR t.id = u.b)"])
 @pytest.mark.parametrize(
     ("query", "operator"),

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from tests.support.breadth import only_in_gate
 from tests.support.cluster.columnar import (
     GROUPS,
     ROWS,
@@ -106,7 +107,14 @@ def _create_query_tables(world):
     )
 
 
-@pytest.mark.parametrize("distribution", ["auto", "broadcast", "shuffle"])
+@pytest.mark.parametrize(
+    "distribution",
+    only_in_gate(
+        ["broadcast", "shuffle"],
+        ["auto", "broadcast", "shuffle"],
+        reason="The planner chooses between the two that the gate forces.",
+    ),
+)
 def test_fully_and_partly_columnar_queries_match_the_row_engine(distribution):
     world = with_table(started=1)
     _create_query_tables(world)
@@ -200,7 +208,14 @@ def test_columnar_query_runs_on_one_node_that_has_all_ranges_even_after_replicas
     assert outcome(world, connections[3], GROUPS) == [3]
 
 
-@pytest.mark.parametrize("zone", ["Europe/Berlin", "America/Sao_Paulo", "Australia/Lord_Howe"])
+@pytest.mark.parametrize(
+    "zone",
+    only_in_gate(
+        ["Australia/Lord_Howe"],
+        ["Europe/Berlin", "America/Sao_Paulo", "Australia/Lord_Howe"],
+        reason="The gate makes the same check in another time zone.",
+    ),
+)
 def test_time_zone_conversions_around_dst_transitions_match_the_row_engine(zone):
     world = with_table(started=1)
     world.at(

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.breadth import first_seeds_in_gate
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.members.membership import decode_join_response, encode_join
 from txndb.cluster.wire.envelopes import PROTOCOL_VERSION
@@ -130,7 +131,7 @@ def test_retried_join_does_not_register_a_second_member(lost: int, how: str) -> 
     assert _all_members_run(world, newcomer)
 
 
-@pytest.mark.parametrize("seed", [1, 3], ids=["one-host", "several-hosts"])
+@pytest.mark.parametrize("seed", first_seeds_in_gate(1, [1, 3]), ids=["one-host", "several-hosts"])
 def test_node_that_repeatedly_loses_power_while_joining_is_added_exactly_once(seed: int) -> None:
     world = LeaseWorld(seed=seed)
     newcomer = _newcomer(world)

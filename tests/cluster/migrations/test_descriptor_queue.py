@@ -46,6 +46,7 @@ def test_second_change_waits_and_then_sees_the_first(world, setup, first, second
     assert older.outcome() == outcome
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize(
     "statement",
     [

@@ -164,6 +164,7 @@ def test_new_partition_conflicts_with_a_sibling_that_moves_and_leaves_the_parent
     assert results.count(None) == 1, results
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", ["READ COMMITTED", "SERIALIZABLE"])
 @pytest.mark.parametrize("first", [0, 1])
 def test_new_partition_never_misses_a_concurrent_foreign_key_to_its_parent(pair, level, first):

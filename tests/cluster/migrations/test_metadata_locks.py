@@ -23,6 +23,7 @@ LOCKING_ALL_ROWS = [
 ]
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", ["READ COMMITTED", "SERIALIZABLE"])
 @pytest.mark.parametrize("statements", [[ADD_COLUMN], *LOCKING_ALL_ROWS], ids="; ".join)
 def test_migration_waits_for_a_younger_writer(world, statements, level):
@@ -153,6 +154,7 @@ def test_waiter_that_blocks_a_present_user_passes_the_request(world):
     assert (present.outcome(), migration.outcome()) == (OK, OK)
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("second", ["CREATE INDEX ON u (v)", "UPDATE u SET v = 2"])
 @pytest.mark.parametrize("level", ["READ COMMITTED", "SERIALIZABLE"])
 def test_true_deadlock_fails_the_migration(world, second, level):

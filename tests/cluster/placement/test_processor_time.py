@@ -70,6 +70,7 @@ class Model:
         ]
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("clients_follow", [False, True])
 def test_busy_buckets_spread_evenly_whatever_the_idle_ones_do(seed, clients_follow):

@@ -33,6 +33,7 @@ def seconds(world, session, sql):
     return world.now_s - began
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("datagram", [False, True], ids=["breaks", "stays up"])
 @pytest.mark.parametrize(
     "cut", only_in_gate(["both ways", "from 1"], CUTS, reason="The gate cuts one of the directions.")

@@ -127,7 +127,10 @@ def test_a_key_in_a_group_names_its_table_and_its_span(bucket):
 
 
 @pytest.mark.parametrize(
-    "key", only_in_gate(KEYS.keys() - {"uuid"}, KEYS, reason="The gate has a plain and a collated key.")
+    "key",
+    only_in_gate(
+        KEYS.keys() - {"int", "uuid"}, KEYS, reason="The gate runs the same statements with a collated key."
+    ),
 )
 def test_colocated_tables_give_the_same_results_as_plain_ones(key):
     function = f"CREATE FUNCTION k(i int) RETURNS {key.split()[0]} IMMUTABLE RETURN {KEYS[key]};"

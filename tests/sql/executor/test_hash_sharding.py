@@ -9,6 +9,7 @@ from collections import Counter
 
 import pytest
 
+from tests.support.breadth import only_in_gate
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.encoding.keys import bucket_of, encode_int, encode_str
 from txndb.sql.executor.operators import bucket_merge
@@ -80,7 +81,14 @@ def test_evenly_spaced_values_spread_evenly_across_buckets(step):
     assert len(counts) == 8 and max(counts.values()) < 300
 
 
-@pytest.mark.parametrize("clause", ["USING HASH", "WITH (bucket_count = 3)"])
+@pytest.mark.parametrize(
+    "clause",
+    only_in_gate(
+        ["WITH (bucket_count = 3)"],
+        ["USING HASH", "WITH (bucket_count = 3)"],
+        reason="The gate makes the same check with another number of buckets.",
+    ),
+)
 def test_sharded_indexes_give_the_same_results_as_plain_indexes(clause, monkeypatch):
 
     async def compare():

@@ -112,7 +112,15 @@ async def history(place, isolation):
 
 @pytest.mark.parametrize(
     ("isolation", "index_bytes_max"),
-    [("serializable", 1 << 20), ("read committed", 1 << 20), ("serializable", 30_000)],
+    [
+        ("read committed", 1 << 20),
+        ("serializable", 30_000),
+        pytest.param(
+            "serializable",
+            1 << 20,
+            marks=pytest.mark.breadth(reason="The gate has this level and this size."),
+        ),
+    ],
 )
 def test_the_tablespace_changes_no_result(isolation, index_bytes_max, monkeypatch):
     monkeypatch.setattr(view, "PAGE_PAIRS", 32)

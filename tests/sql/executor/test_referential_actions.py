@@ -38,7 +38,7 @@ async def outcomes_in_graph(seed, *, memory_bytes=None):
     return outcomes
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(2, range(6)))
+@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(6)))
 def test_sets_and_caches_give_the_results_of_running_each_row_alone(seed, monkeypatch):
     usual = run_async(outcomes_in_graph(seed))
     short_of_memory = run_async(outcomes_in_graph(seed, memory_bytes=2000))

@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 
 import txndb
+from tests.support.breadth import only_in_gate
 from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc
 from txndb.sql.ddl.index_data import centroids
@@ -191,7 +192,10 @@ def test_hnsw_finds_the_nearest_of_unclustered_vectors(operator, monkeypatch):
     assert measure_recall(vectors, vectors[:10], operator, limit=10) >= 0.95
 
 
-@pytest.mark.parametrize("operator", ["<#>", "<=>"])
+@pytest.mark.parametrize(
+    "operator",
+    only_in_gate(["<#>"], ["<#>", "<=>"], reason="The gate makes the same check with another distance."),
+)
 def test_hnsw_finds_the_nearest_of_clusters_far_from_the_origin(operator, monkeypatch):
     monkeypatch.setattr(centroids, "DIVIDED_ROWS_MIN", 100)
     rng = np.random.default_rng(1)
@@ -323,6 +327,7 @@ def test_stored_format_of_vector_index_entries_does_not_change():
     assert (key.hex(), value.hex()) == ("102964290229012907", "92c4060000803f7ffdc4022907")
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize(
     ("operator", "operator_class"), [("<->", "l2"), ("<=>", "cosine"), ("<#>", "ip"), ("<+>", "l1")]
 )

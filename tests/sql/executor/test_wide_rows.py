@@ -111,6 +111,7 @@ def test_spilling_preserves_rows_and_their_order(sql: str) -> None:
     assert run_async(run(1)) == run_async(run(1 << 30))
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize(
     ("made", "read", "code"),
     [

@@ -286,6 +286,7 @@ def test_default_transaction_read_only_setting_applies_to_batches_and_multi_stat
 _RESULT_TYPE_CHANGED = "cached plan must not change result type"
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("max_rows", [0, 10])
 @pytest.mark.parametrize("final", [False, True])
 @pytest.mark.parametrize("change", ["ADD COLUMN z int DEFAULT 9", "DROP COLUMN b", "RENAME COLUMN b TO c"])

@@ -82,6 +82,7 @@ def test_suspended_portal_does_not_see_later_writes_of_its_transaction(write: st
     assert run_async(run()) == ROWS
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("max_rows", [0, 7])
 @pytest.mark.parametrize("write", WRITES)
 def test_portal_does_not_see_writes_made_after_bind(write: str, max_rows: int) -> None:
