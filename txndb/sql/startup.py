@@ -83,8 +83,9 @@ def _warn_of_other_stems(session: Session, catalog: Catalog) -> None:
     if info.application_name != "pg_dump" or versions.stemmer_version == NEWEST_VERSIONS.stemmer_version:
         return
     if any(map(has_lexemes, catalog.tables(info.database_id))):
-        message = f"the dump has lexemes with the stems of PostgreSQL {versions.stemmer_version}"
-        hint = f"Restore it into a database with STEMMER_VERSION {versions.stemmer_version}, or compute the lexemes again."
+        stems = versions.stemmer_version
+        message = f"the dump has lexemes with the stems of PostgreSQL {stems}"
+        hint = f"Restore it into a database with STEMMER_VERSION {stems}, or compute the lexemes again."
         session.notices.add(Notice("WARNING", SqlState.WARNING, message, hint=hint), may_refuse=False)
 
 
