@@ -131,7 +131,9 @@ def _remove_member(c: DdlContext, role: RoleDesc, member: RoleDesc, grantor_id: 
 def revoke_granted_by(c: DdlContext, grantor_ids: set[int]) -> None:
     """Revoke the memberships that these roles have granted, for DROP OWNED."""
     before = c.catalog
-    for member in before.roles():
+    # Listing all roles would conflict with every concurrent change of a role (rule D9).
+    users = {user.id: user for grantor_id in sorted(grantor_ids) for user in before.dependents(grantor_id)}
+    for member in (user for user in users.values() if isinstance(user, RoleDesc)):
         if grants := [one for one in member.memberships if grantor_of(before, one) in grantor_ids]:
             _replace_grants(c, member, grants, [])
 
