@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
@@ -235,14 +236,14 @@ class DataPages:
     async def copies(self, query: Query) -> object:
         catalog = await self._reader.catalog()
         columnar = self._node.sql.columnar
-        shown, pages = query.paginate(
-            sorted(await columnar.reports(), key=lambda one: (one.table_id, one.node))
-        )
+        # Asking one after the other would wait twice for a node that has just stopped.
+        reports, progress = await asyncio.gather(columnar.reports(), columnar.progress())
+        shown, pages = query.paginate(sorted(reports, key=lambda one: (one.table_id, one.node)))
         heads = "table", ">node", "state", "progress", ">versions", ">pending", ">size", "why it was dropped"
         obstacle = columnar.obstacle()
         nothing = f"This node keeps none: {obstacle}." if obstacle else "No query has asked for one."
         copies = table("Columnar copies", heads, [_copy_row(catalog, one) for one in shown], nothing)
-        running = sorted(await columnar.progress(), key=lambda one: -one.running_us)
+        running = sorted(progress, key=lambda one: -one.running_us)
         return list(map(stages_drawing, running[:QUERIES_DRAWN])), copies, pages
 
 
