@@ -385,7 +385,7 @@ def test_notice_names_the_cluster_of_a_backup_only_on_another_cluster(one, other
 
 
 def test_restore_keeps_a_databases_versions_and_refuses_tables_that_need_other_ones(one, other, tmp_path):
-    one.execute("ALTER DATABASE defaultdb FUNCTION_VERSION 18 STEMMER_VERSION 18")
+    one.execute("ALTER DATABASE defaultdb FUNCTION_VERSION 15 STEMMER_VERSION 15")
     one.execute(
         "CREATE TABLE words (v tsvector); CREATE TABLE powers (n numeric); CREATE INDEX ON powers ((n ^ 2));"
         "CREATE TABLE plain (d date CHECK (extract(year FROM d) > 0))"
@@ -396,7 +396,7 @@ def test_restore_keeps_a_databases_versions_and_refuses_tables_that_need_other_o
     other.execute(f"RESTORE TABLE plain FROM LATEST IN '{tmp_path}'")
     other.execute("DROP TABLE plain")
     other.execute(f"RESTORE DATABASE defaultdb FROM LATEST IN '{tmp_path}'")
-    assert rows(other, "SELECT to_tsvector('english', 'added')::text") == [("'add':1",)]
+    assert rows(other, "SELECT to_tsvector('english', 'added')::text") == [("'ad':1",)]
 
 
 def test_a_restored_table_uses_equal_types_whose_parts_have_other_oids(one, tmp_path):

@@ -278,7 +278,7 @@ def test_cancel_job_does_not_wait_for_the_last_step_of_an_index_build():
     world = cluster_with_rows()
     _, task, job_id = run_partway(world, "CREATE INDEX CONCURRENTLY i ON t (v)", 0.1)
     old = world.connect(3)
-    world.execute(old, "BEGIN", "SELECT v FROM t WHERE k = 1")
+    world.execute(old, "SET txndb.reader_yield_after = 0", "BEGIN", "SELECT v FROM t WHERE k = 1")
     world.wait(6)
     assert world.at(1, "SELECT phase FROM pg_stat_progress_create_index") == [("waiting for old snapshots",)]
     world.run(world.connect_later(1, f"CANCEL JOB {job_id}"), bound_s=1)

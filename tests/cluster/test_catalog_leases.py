@@ -9,6 +9,7 @@ import asyncio
 
 import pytest
 
+from tests.support.cluster.clients import NO_YIELD_DELAY
 from tests.support.cluster.lease_world import LEASE_US, LeaseWorld, leased
 from txndb.cluster.catalogleases import NodeLeases
 from txndb.cluster.catalogleases.rows import LeaseRow
@@ -133,7 +134,7 @@ def test_d4_catalog_lease_release_cancels_a_pending_acquisition(world: LeaseWorl
     assert isinstance(leases, NodeLeases)
     assert process is not None
     user, ddl = world.connect(2), world.connect(1)
-    world.execute(user, "BEGIN", "SELECT k FROM t")
+    world.execute(user, NO_YIELD_DELAY, "BEGIN", "SELECT k FROM t")
     waiting = world.start(ddl.execute("ALTER TABLE t ADD COLUMN w INT"))
     world.wait(0.5)
     assert not waiting.done(), "an older transaction uses the table"
@@ -148,7 +149,7 @@ def test_d4_catalog_lease_release_cancels_a_pending_acquisition(world: LeaseWorl
     world.execute(user, "COMMIT")
     world.finish(waiting)
     world.finish(stopping)
-    world.isolate(3)
+    world.hosts[2].kill()
     before_us = world.loop.now_us
     world.at(1, "CREATE TABLE w (k INT PRIMARY KEY)")
     assert world.loop.now_us - before_us < LEASE_US // 4, "DDL must not wait for a stopped node"
@@ -194,7 +195,7 @@ def _truncate_during_older_insert(world: LeaseWorld) -> list[tuple[int, ...]]:
     TRUNCATE finished before the INSERT, and 0 if it waited.
     """
     older = world.connect(2)
-    world.execute(older, "BEGIN", "SELECT k FROM t WHERE k = 7")
+    world.execute(older, NO_YIELD_DELAY, "BEGIN", "SELECT k FROM t WHERE k = 7")
     truncate = world.start(world.connect(1).execute("TRUNCATE t"))
     world.wait(LEASE_S / 4)
     first = truncate.done()
@@ -450,7 +451,7 @@ def test_d6_catalog_lease_of_an_older_idle_transaction_is_renewed_while_ddl_wait
 
 def test_d6_reads_proceed_while_ddl_waits_for_an_idle_transaction(world: LeaseWorld) -> None:
     older = world.connect(2)
-    world.execute(older, "BEGIN", "SELECT k FROM t WHERE k = 1")
+    world.execute(older, NO_YIELD_DELAY, "BEGIN", "SELECT k FROM t WHERE k = 1")
     alter = world.start(world.connect(1).execute("ALTER TABLE t ADD COLUMN w INT"))
     world.wait(0.2)
     others = [world.start(world.connect_later(n, "SELECT k FROM t")) for n in (1, 2, 3)]
@@ -463,7 +464,7 @@ def test_d6_reads_proceed_while_ddl_waits_for_an_idle_transaction(world: LeaseWo
 
 def test_lock_timeout_limits_how_long_ddl_waits_for_an_idle_transaction(world: LeaseWorld) -> None:
     older, ddl = world.connect(2), world.connect(1)
-    world.execute(older, "BEGIN", "SELECT k FROM t WHERE k = 1")
+    world.execute(older, NO_YIELD_DELAY, "BEGIN", "SELECT k FROM t WHERE k = 1")
     for timeout_s in (1, 10):
         world.execute(ddl, f"SET lock_timeout = '{timeout_s}s'")
         before_us = world.loop.now_us

@@ -13,6 +13,7 @@ from typing import Any, cast
 
 import pytest
 
+from tests.support.cluster.clients import NO_YIELD_DELAY
 from tests.support.cluster.lease_world import LEASE_US, LeaseWorld, leased
 from txndb.cluster.catalogleases.acquirer import Acquisition
 from txndb.cluster.catalogleases.messages import ChangeNotice, decode_message, encode_message
@@ -94,8 +95,8 @@ def test_d9_alter_table_waits_only_for_transactions_that_use_the_table(world: Le
     other DDL.
     """
     reader, unrelated = world.connect(2), world.connect(3)
-    world.execute(unrelated, "BEGIN", "SELECT k FROM other")
-    world.execute(reader, "BEGIN", "SELECT k FROM t WHERE k = 1")
+    world.execute(unrelated, NO_YIELD_DELAY, "BEGIN", "SELECT k FROM other")
+    world.execute(reader, NO_YIELD_DELAY, "BEGIN", "SELECT k FROM t WHERE k = 1")
     alter = world.start(world.connect(1).execute("ALTER TABLE t ADD COLUMN w INT DEFAULT 5"))
     for turn in range(4):
         world.wait(LEASE_S)

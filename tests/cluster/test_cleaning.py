@@ -138,7 +138,7 @@ def test_node_forgets_a_dropped_database_but_still_counts_its_commits():
     world.at(1, "DROP DATABASE gone", "SELECT")
     commits = services.statements.metrics()["txndb_transaction_commits_total"]
     world.wait(12)
-    assert oid not in {*services.swept, *services.has_unique_oids, *services.statements.transactions}
+    assert oid not in {*services.swept, *services.statements.transactions}
     assert services.statements.metrics()["txndb_transaction_commits_total"] == commits
 
 

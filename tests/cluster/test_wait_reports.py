@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import pytest
 
-from tests.support.cluster.clients import POSTGRES_18
+from tests.support.cluster.clients import NO_YIELD_DELAY, POSTGRES_18
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
 from txndb.errors import RetryError, SqlError, TxndbError
 from txndb.ranges import contention
@@ -46,6 +46,7 @@ def listening(world: LeaseWorld, node: int) -> tuple[SimConnection, list[Notice]
 def test_statement_gets_one_notice_after_a_second_of_waiting_for_an_idle_transaction() -> None:
     world = leased()
     holder = world.connect(2)
+    world.execute(holder, NO_YIELD_DELAY)
     waiter, notices = listening(world, 3)
     for held, wanted, remedy in (
         (READ, WRITE, "txndb.reader_yield_after"),

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.support.cluster.clients import NO_YIELD_DELAY
 from tests.support.cluster.lease_world import LEASE_US, LeaseWorld, dispose_worlds
 from txndb.errors import LockTimeoutError, RetryError, SqlError
 from txndb.sim.clients import SimConnection
@@ -53,7 +54,7 @@ def test_reader_that_blocks_a_writer_continues_at_a_snapshot_instead_of_being_wo
     world = two_tables()
     for value, node in enumerate((1, 2)):
         writer = session(world, 3, "BEGIN")
-        reader = session(world, node, "BEGIN", READ_A)
+        reader = session(world, node, NO_YIELD_DELAY, "BEGIN", READ_A)
         assert 1 <= seconds_for(world, writer, WRITE_A, WRITE_B, "COMMIT") < 1.1
         assert world.execute(reader, "SELECT a.v, b.v FROM a JOIN b USING (k)") == [(value, value)]
         world.execute(reader, "COMMIT")
@@ -71,9 +72,16 @@ def test_deadlocked_reader_releases_its_locks_and_retries_its_blocked_read_at_a_
         world.execute(reader, "COMMIT")
 
 
-def test_oldest_reader_keeps_its_locks_by_default() -> None:
+def test_idle_reader_yields_to_a_younger_writer_by_default() -> None:
     world = two_tables()
     reader = session(world, 2, "BEGIN", READ_A)
+    assert 0.1 <= seconds_for(world, world.connect(3), WRITE_A) < 0.2
+    assert world.execute(reader, READ_A) == [(0,)]
+
+
+def test_oldest_reader_keeps_its_locks_without_a_delay_for_yielding() -> None:
+    world = two_tables()
+    reader = session(world, 2, NO_YIELD_DELAY, "BEGIN", READ_A)
     with pytest.raises(LockTimeoutError):
         world.at(3, "SET lock_timeout = '2s'", WRITE_A)
     world.execute(reader, WRITE_A, "COMMIT")

@@ -20,7 +20,7 @@ from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import ClusterSettings
 from txndb.releases.versions import BINARY_VERSION, PREVIOUS_VERSION
 from txndb.resources.limits import CATALOG_LEASE_US, OUTCOME_TTL_US
-from txndb.sim.clients import ClientOptions
+from txndb.sim.clients import DEFAULT_YIELD_MS, ClientOptions
 from txndb.sim.features import Feature, Request, add_kind, with_action, with_fault, with_values
 from txndb.sim.machine.clocks import ClockOptions
 from txndb.sim.machine.iosim import IoOptions
@@ -357,7 +357,7 @@ def draw_options(
         catalog_lease_us=catalog_lease_us,
         outcome_ttl_us=derive(seed, "options/outcomes").choice(OUTCOME_TTLS_US),
         memory_share_bytes=derive(seed, "options/memory").choice(MEMORY_SHARES_BYTES),
-        reader_yield_ms=_draw_yield_delay(seed, kinds) if sql else 0,
+        reader_yield_ms=_draw_yield_delay(seed, kinds) if sql else DEFAULT_YIELD_MS,
         page_rows=_draw_page_rows(derive(seed, "options/pages"), workload or drawn_workload),
         raft=_draw_raft(derive(seed, "options/log")),
         client=_draw_client(seed, sql=sql) if CLIENT in allowed else ClientOptions(),

@@ -171,9 +171,7 @@ class ForeignKeyTables:
                         f"the exporter of snapshot {identifier} read {expected}, but its importer read {seen}"
                     )
             except TxndbError as error:
-                if (
-                    error.code != SqlState.INVALID_PARAMETER_VALUE
-                ):  # the exporter has ended, or cannot be reached
+                if error.code != SqlState.UNDEFINED_OBJECT:  # The exporter has ended, or cannot be reached.
                     raise
 
         await client.operation("kin import", None, identifier, perform)

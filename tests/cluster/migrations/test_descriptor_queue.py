@@ -1,6 +1,7 @@
 """At READ COMMITTED, changes of one object wait for each other, and DDL makes no transaction wound (rule Y6)."""
 
 import pytest
+from msgspec.structs import replace
 
 from tests.support.cluster.clients import OK, WAITS, Client
 
@@ -74,10 +75,12 @@ def test_savepoint_releases_locks_after_a_temporary_table(world):
 
 
 def test_newcomers_queue_behind_the_scan_of_a_migration(world):
+    """The migration gives up its metadata lock on `t` after the node's limit on lock waits, and then scans."""
+    world.node(1).limits = replace(world.node(1).limits, lock_wait_us=3_000_000)
     present = Client(world, 2, "BEGIN", "UPDATE t SET v = 0 WHERE k = 1")
     newcomer = Client(world, 3)
     migration = Client(world, 1, "BEGIN ISOLATION LEVEL READ COMMITTED", "ALTER TABLE u ADD w int")
-    assert migration.send("UPDATE u SET w = (SELECT sum(v) FROM t)", "COMMIT", within_s=2) == WAITS
+    assert migration.send("UPDATE u SET w = (SELECT sum(v) FROM t)", "COMMIT", within_s=4) == WAITS
     assert newcomer.send("BEGIN", "UPDATE t SET v = 0 WHERE k = 2") == WAITS
     present.do("UPDATE t SET v = 0 WHERE k = 3", "COMMIT")
     assert (migration.outcome(), newcomer.outcome()) == (OK, OK)

@@ -6,6 +6,8 @@ from txndb.sim.clients import SimConnection
 WAITS = "waits"
 OK = "ok"
 TIMEOUT_US = 300_000_000
+NO_YIELD_DELAY = "SET txndb.reader_yield_after = 0"
+"""With this setting, a transaction that has only read does not yield to younger ones."""
 POSTGRES_18 = "ALTER ROLE root SET txndb.compatibility = postgres18"
 
 
