@@ -87,7 +87,7 @@ def test_failed_pipeline_rolls_back_its_ddl(clients: tuple[Raw, Raw]) -> None:
 
 def test_pipeline_holds_read_locks_until_sync_to_prevent_lost_updates(clients: tuple[Raw, Raw]) -> None:
     one, other = clients
-    one.query("INSERT INTO t VALUES (1, 0)")
+    one.query("INSERT INTO t VALUES (1, 0); SET txndb.reader_yield_after = 0")
     replies = one.send_and_wait_for(CommandComplete, batch("SELECT b FROM t WHERE a = 1"), frontend.FLUSH)
     assert values(replies) == [[b"0"]]
     other.query("SET lock_timeout = '100ms'")

@@ -189,7 +189,7 @@ async def discard(
         session.inbox.queue_action(("unlisten", "", ""), block)
         await session.context.locks.free_all()
         session.context.settings.set_for(AUTHORIZATION, None, local=False)
-        session.context.settings.reset_all()
+        session.context.settings.discard()
         session.transactions.settings_changed()
     if node.target in ("ALL", "TEMP"):
         await session.temporary.drop()

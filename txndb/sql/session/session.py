@@ -263,7 +263,7 @@ class Session:
             await self.transactions.end()
         finally:
             self.context.locks.close()
-            self.context.settings.reset_all()
+            self.context.settings.discard(kept_names_max=0)
             try:
                 await self.temporary.drop()
             finally:

@@ -190,6 +190,8 @@ StoredValue = str | CountedValue
 UNCOUNTED_CHARS_MAX: Final = 256
 """The short values of built-in parameters are not counted, because a session can have only so many."""
 ENTRY_BYTES: Final = 256
+KEPT_NAMES_MAX: Final = 100
+"""So many custom names stay known after DISCARD ALL. PostgreSQL keeps any number."""
 
 
 class Settings:
@@ -329,6 +331,12 @@ class Settings:
         self.reset_names.clear()
         self.values = {key: value for key, value in self.values.items() if key in (ROLE, AUTHORIZATION)}
         self.replaced = {key: value for key, value in self.replaced.items() if key in (ROLE, AUTHORIZATION)}
+
+    def discard(self, kept_names_max: int = KEPT_NAMES_MAX) -> None:
+        """Reset all parameters, and forget the custom names if too many count against the memory budget."""
+        self.reset_all()
+        if len(self._custom_names) > kept_names_max:
+            self._custom_names.clear()
 
     def reported(self) -> dict[str, str]:
         """Return the parameters that are reported to the client, by display name."""
