@@ -24,8 +24,10 @@ def test_cast_of_an_array_keeps_domains_and_vectors_as_its_elements() -> None:
 def test_signed_tid_stays_invalid_where_an_older_index_may_hold_the_result():
     async def scenario():
         session = await Database().session()
-        await rows(session, "CREATE VIEW v AS SELECT json_value('\"(-1,1)\"', '$' RETURNING tid) IS NULL")
-        return await rows(session, "SELECT *, '(-1,1)'::tid::text FROM v")
+        await rows(session, "ALTER DATABASE defaultdb FUNCTION_VERSION 15")
+        is_invalid = "json_value(j, '$' RETURNING tid) IS NULL"
+        await rows(session, f"CREATE TABLE t (j jsonb, g bool GENERATED ALWAYS AS ({is_invalid}) STORED)")
+        return await rows(session, """INSERT INTO t VALUES ('"(-1,1)"') RETURNING g, '(-1,1)'::tid::text""")
 
     assert run_async(scenario()) == [(True, "(4294967295,1)")]
 
