@@ -194,6 +194,51 @@ def test_routine_is_corrected_with_its_indexes_once_no_generated_column_calls_it
     run_async(scenario())
 
 
+SCALED = """CREATE ROLE shop LOGIN; CREATE SCHEMA {schema} AUTHORIZATION shop; CREATE SCHEMA lib AUTHORIZATION shop;
+    CREATE FUNCTION public.scaled(n int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT n * 1000';
+    SET ROLE shop; SET search_path = {schema}, lib;
+    CREATE FUNCTION {home}.scaled(n int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT n';
+    CREATE FUNCTION f(n int) RETURNS numeric IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN 10.0 ^ scaled(n); END';
+    CREATE TABLE t (n int); INSERT INTO t VALUES (-18), (2); CREATE UNIQUE INDEX i ON t (f(n)); RESET ROLE"""
+
+
+@pytest.mark.parametrize(
+    ("schema", "home", "setting"),
+    [("shop", "shop", ""), ("own", "own", ""), ("own", "lib", "ALTER ROLE shop SET search_path = own, lib")],
+    ids=["schema of the owner", "schema of the table", "path of the owner"],
+)
+def test_index_is_rebuilt_with_the_search_path_of_its_writers(schema, home, setting):
+    async def scenario():
+        script = SCALED.format(schema=schema, home=home)
+        database = await old_database(22, f"{script}; {setting}")
+        assert await correct(database) == {}
+        session = await database.session(user="shop")
+        await run(session, f"SET search_path = {schema}, lib")
+        query = "SELECT n FROM t WHERE f(n) = 1e-18"
+        assert await uses_index(session, query)
+        assert await rows(session, query) == [(-18,)]
+        assert (await error_of(session, "INSERT INTO t VALUES (2)")).code == "23505"
+
+    run_async(scenario())
+
+
+def test_index_whose_search_path_is_unknown_stays_until_its_routine_has_one(monkeypatch):
+    async def scenario():
+        database = await old_database(22, SCALED.format(schema="own", home="lib"))
+        session = await database.session()
+        await run(session, "SET search_path = own, lib")
+        assert 'routine "f"' in (await correct(database))["corrections"]
+        assert await rows(session, JOBS) == [("failed", "55000")]
+        assert await rows(session, "INSPECT DATABASE") == []
+        await run(session, "ALTER FUNCTION f SET search_path = lib")
+        monkeypatch.setattr(correction_job, "RETRY_US", 0)
+        assert await correct(database) == {}
+        assert await rows(session, "SELECT n FROM t WHERE f(n) = 1e-18") == [(-18,)]
+        assert await rows(session, "INSPECT DATABASE") == []
+
+    run_async(scenario())
+
+
 POWERS = """CREATE TABLE t (k int PRIMARY KEY, n int); INSERT INTO t VALUES (1, -18), (2, 0);
     CREATE INDEX plain ON t ((10.0 ^ n))"""
 SMALL = "SELECT k FROM t WHERE 10.0 ^ n = 1e-18"

@@ -10,7 +10,9 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from typing import Final
 
@@ -24,8 +26,6 @@ from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import (
     ROOT_ROLE_ID,
     CheckDesc,
-    DatabaseDesc,
-    Descriptor,
     FunctionDesc,
     IndexDesc,
     TableDesc,
@@ -40,6 +40,7 @@ from txndb.sql.ddl.objects.collations import record_collation_versions
 from txndb.sql.ddl.relations.constraints import test_check
 from txndb.sql.ddl.relations.exclusions import test_exclusions
 from txndb.sql.ddl.relations.indexes import rebuild_indexes
+from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.jobs.claims import Claim
 from txndb.sql.jobs.records import JobOwner, JobType, Status, read_jobs
 from txndb.sql.parse import ast
@@ -52,6 +53,7 @@ from txndb.sql.workers.job_runner import new_record, store_job
 from txndb.txn.api import Txn
 from txndb.txn.run import run
 from txndb.upgrades.outdated import Kind, Outdated, Survey, define_again, holders_in, index_columns
+from txndb.upgrades.search_paths import SearchPaths
 
 DESCRIPTION: Final = "correct the definitions that an earlier release stored"
 RETRY_US: Final = 3600 * 1_000_000
@@ -109,19 +111,18 @@ async def _correct_in_session(
         before = c.catalog
         owner = c.catalog.by_id(outdated.object_id)
         if owner is not None and outdated in survey.examine(c.catalog, owner):
-            await _correct(c, outdated)
+            await _correct(c, paths, outdated)
             record_collation_versions(c, before)
             c.old_formats.after_ddl(c, before)
         return DdlOutcome("DDL", c.catalog if c.changed else None, c.notices, [], before)
 
-    search_path = _usual_search_path(survey.catalog.descriptors[outdated.database_id])
-    session = await open_maintenance_session(
-        services, "upgrade", ROOT_ROLE_ID, outdated.database_id, search_path
-    )
+    session = await open_maintenance_session(services, "upgrade", ROOT_ROLE_ID, outdated.database_id)
+    paths = SearchPaths(session.context)
     node = ast.Reindex(ObjectKind.TABLE, ast.Name(("",)))
     source = Source(f"UPGRADE {description}")
 
     async def run_transaction() -> None:
+        await paths.verify(outdated)
         await session.transactions.autocommit(
             partial(ddl_in, session, node, source, perform=correct),
             lock_wait_us=services.kv.limits.lock_wait_us,
@@ -135,28 +136,27 @@ async def _correct_in_session(
         await session.close()
 
 
-def _usual_search_path(database: Descriptor) -> str:
-    """Return the path of the database's sessions, on which the routines in its indexes may rely."""
-    assert isinstance(database, DatabaseDesc)
-    paths = (one.value for one in database.settings if one.name == "search_path" and not one.role_id)
-    return next(paths, "public")
+@contextmanager
+def _maintaining(c: DdlContext, table: TableDesc, search_path: str) -> Iterator[None]:
+    with routines_of(c.env).call_stack.settings([("search_path", search_path)]), c.maintaining(table):
+        yield
 
 
-async def _correct(c: DdlContext, outdated: Outdated) -> None:
+async def _correct(c: DdlContext, paths: SearchPaths, outdated: Outdated) -> None:
     owner = c.catalog.by_id(outdated.object_id)
     if isinstance(owner, FunctionDesc):
-        await _correct_routine(c, owner)
+        await _correct_routine(c, paths, owner)
         return
     if isinstance(owner, TableDesc) and outdated.kind is Kind.INDEX:
         index = next(index for index in owner.indexes if index.name == outdated.name)
-        step = partial(_correct_index, c, owner, index)
+        step = partial(_correct_index, c, paths, owner, index)
     else:
         assert isinstance(owner, TableDesc | TypeDesc)
-        step = partial(_correct_check, c, owner, _named(owner.checks, outdated.name))
+        step = partial(_correct_check, c, paths, owner, _named(owner.checks, outdated.name))
     await run_in_database(c, outdated.database_id, step)
 
 
-async def _correct_index(c: DdlContext, table: TableDesc, index: IndexDesc) -> None:
+async def _correct_index(c: DdlContext, paths: SearchPaths, table: TableDesc, index: IndexDesc) -> None:
     corrected = {
         column.position: replace(
             column, generated=define_again(c.inspecting(), table, column, column.generated, ALL_CORRECTIONS)
@@ -166,40 +166,56 @@ async def _correct_index(c: DdlContext, table: TableDesc, index: IndexDesc) -> N
     }
     table = replace(table, columns=tuple(corrected.get(column.position, column) for column in table.columns))
     # The indexes of the first releases may share a column.
-    await _rebuild(c, table, [other for other in table.indexes if corrected.keys() & other.inputs])
+    await _rebuild(c, paths, table, [other for other in table.indexes if corrected.keys() & other.inputs])
 
 
-async def _rebuild(c: DdlContext, table: TableDesc, indexes: list[IndexDesc]) -> None:
+async def _rebuild(c: DdlContext, paths: SearchPaths, table: TableDesc, indexes: list[IndexDesc]) -> None:
     if table.strategy:  # Each partition has its own definition and entries.
         c.apply([table])
         return
     table.refuse_lost_data()
-    with c.maintaining(table):
-        await rebuild_indexes(c, table, indexes)
-        table = c.current(table)
-        names = {index.name for index in indexes}
-        await test_exclusions(c, table, [index for index in table.indexes if index.name in names])
+    names_by_path: dict[str, set[str]] = defaultdict(set)
+    for index in indexes:
+        names_by_path[paths.of_index(c.catalog.tracking(None), table, index)].add(index.name)
+    for path, names in names_by_path.items():
+        with _maintaining(c, table, path):
+            await rebuild_indexes(c, table, [index for index in table.indexes if index.name in names])
+            table = c.current(table)
+            await test_exclusions(c, table, [index for index in table.indexes if index.name in names])
 
 
-async def _correct_check(c: DdlContext, owner: TableDesc | TypeDesc, check: CheckDesc) -> None:
+async def _correct_check(
+    c: DdlContext, paths: SearchPaths, owner: TableDesc | TypeDesc, check: CheckDesc
+) -> None:
     expression = define_again(c.inspecting(), owner, check, check.expression, ALL_CORRECTIONS)
     # Writers have enforced the corrected meaning since their node was upgraded, so they need not wait for the test.
-    await _test_again(c, owner, replace(check, expression=expression), shuts_out_writers=False)
+    await _test_again(c, paths, owner, replace(check, expression=expression), shuts_out_writers=False)
 
 
 async def _test_again(
-    c: DdlContext, owner: TableDesc | TypeDesc, check: CheckDesc, *, shuts_out_writers: bool
+    c: DdlContext,
+    paths: SearchPaths,
+    owner: TableDesc | TypeDesc,
+    check: CheckDesc,
+    *,
+    shuts_out_writers: bool,
 ) -> None:
     """Store a check, as NOT VALID if a stored value violates it."""
+
+    def maintaining(table: TableDesc) -> AbstractContextManager[None]:
+        return _maintaining(
+            c, table, paths.likely(c.catalog.tracking(None), table, check.expression.used_ids)[0]
+        )
+
     try:
         if isinstance(owner, TypeDesc):
             for table in tables_that_use(c, owner.id):
-                with c.maintaining(table):
+                with maintaining(table):
                     await test_values(c, replace(owner, checks=(check,), not_null=False), [table])
         else:
             for table in [owner] if check.no_inherit else storage_tables_of(c.catalog, owner):
                 view = None if shuts_out_writers else c.validation_view(table)
-                with c.maintaining(table):
+                with maintaining(table):
                     await test_check(c, table, _named(table.checks, check.name), view)
     except SqlError as error:
         if error.code != SqlState.CHECK_VIOLATION and not error.code.startswith("22"):
@@ -215,7 +231,7 @@ def _named(checks: Iterable[CheckDesc], name: str) -> CheckDesc:
     return next(check for check in checks if check.name == name)
 
 
-async def _correct_routine(c: DdlContext, function: FunctionDesc) -> None:
+async def _correct_routine(c: DdlContext, paths: SearchPaths, function: FunctionDesc) -> None:
     calls = RoutineCalls(c.catalog, function.database_id)
     tables = c.catalog.tables(function.database_id)
     if any(
@@ -223,10 +239,12 @@ async def _correct_routine(c: DdlContext, function: FunctionDesc) -> None:
     ):
         return  # Such a user has appeared since the survey.
     c.apply([function.with_corrections(c.catalog.corrections_of(function.database_id))])
-    await run_in_database(c, function.database_id, partial(_follow_routine, c, calls, function))
+    await run_in_database(c, function.database_id, partial(_follow_routine, c, paths, calls, function))
 
 
-async def _follow_routine(c: DdlContext, calls: RoutineCalls, function: FunctionDesc) -> None:
+async def _follow_routine(
+    c: DdlContext, paths: SearchPaths, calls: RoutineCalls, function: FunctionDesc
+) -> None:
     """Rebuild the indexes and test the checks that may call a routine."""
     for table in c.catalog.tables(function.database_id):
         indexes = [
@@ -235,7 +253,7 @@ async def _follow_routine(c: DdlContext, calls: RoutineCalls, function: Function
             if any(function.id in calls.of(column.generated) for column in index_columns(table, index))
         ]
         if indexes:
-            await _rebuild(c, table, indexes)
+            await _rebuild(c, paths, table, indexes)
     owners: list[TableDesc | TypeDesc] = [
         *c.catalog.tables(function.database_id),
         *c.catalog.types(function.database_id),
@@ -245,4 +263,4 @@ async def _follow_routine(c: DdlContext, calls: RoutineCalls, function: Function
             if check.valid and function.id in calls.of(check.expression):
                 current = c.catalog.by_id(owner.id)
                 assert isinstance(current, TableDesc | TypeDesc)
-                await _test_again(c, current, check, shuts_out_writers=True)
+                await _test_again(c, paths, current, check, shuts_out_writers=True)
