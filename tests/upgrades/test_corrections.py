@@ -161,6 +161,13 @@ BODIES = {
         "true",
     ),
     "power": (22, "LANGUAGE plpgsql AS 'BEGIN RETURN power(10.0, -6 * length(t)) > 0; END'", "false", "true"),
+    "qtr": (22, "LANGUAGE sql AS $$ SELECT extract(qtr FROM interval '-4 months')::text $$", "0", "-2"),
+    "extract as a function": (
+        22,
+        "LANGUAGE sql AS $$ SELECT pg_catalog.extract('q' || 'tr', interval '-4 months')::text $$",
+        "0",
+        "-2",
+    ),
     "atomic": (22, "BEGIN ATOMIC SELECT (10.0 ^ (-6 * length(t)) > 0)::text; END", "false", "true"),
 }
 
@@ -192,6 +199,22 @@ def test_routine_is_corrected_with_its_indexes_once_no_generated_column_calls_it
         assert await rows(session, "INSPECT DATABASE") == []
 
     run_async(scenario())
+
+
+def test_check_that_calls_a_routine_which_is_not_immutable_is_tested_again():
+    script = """CREATE FUNCTION f(n int) RETURNS numeric LANGUAGE plpgsql AS 'BEGIN RETURN 10.0 ^ n; END';
+        CREATE FUNCTION g(n int) RETURNS numeric LANGUAGE plpgsql AS 'BEGIN RETURN 10.0 ^ n; END';
+        CREATE DOMAIN tiny AS int CHECK (g(VALUE) = 0);
+        CREATE TABLE t (n int CHECK (f(n) = 0), m tiny); INSERT INTO t VALUES (-18, -18)"""
+
+    async def scenario():
+        database = await old_database(22, script)
+        session = await database.session()
+        assert await correct(database) == {}
+        assert await rows(session, "INSPECT DATABASE") == []
+        return await rows(session, "SELECT conname FROM pg_constraint WHERE NOT convalidated ORDER BY 1")
+
+    assert run_async(scenario()) == [("t_n_check",), ("tiny_check",)]
 
 
 SCALED = """CREATE ROLE shop LOGIN; CREATE SCHEMA {schema} AUTHORIZATION shop; CREATE SCHEMA lib AUTHORIZATION shop;

@@ -50,7 +50,9 @@ from txndb.upgrades.maintenance import as_root_in
 WORDS: Final = {
     Correction.EXPRESSIONS: re.compile("."),
     Correction.ROWS_AND_XML: re.compile(r"between|\)\s*(is\b|isnull|notnull)|xpath|xml_is_well|execute"),
-    Correction.RESULTS_OF_18: re.compile(r"\^|\bpow|quarter|date_part|jsonb_path|@[?@]|ts_headline|execute"),
+    Correction.RESULTS_OF_18: re.compile(
+        r'\^|\bpow|quarter|qtr|\.\s*extract|"extract"|date_part|jsonb_path|@[?@]|ts_headline|execute'
+    ),
 }
 """For each correction, what the text of a routine contains in lower case if its results may change."""
 
@@ -157,13 +159,14 @@ class Survey:
         for database_id in sorted({routine.database_id for routine in routines}):
             here = {routine.object_id: routine for routine in routines if routine.database_id == database_id}
             calls = RoutineCalls(self.catalog, database_id)
-            # Any other routine runs with all corrections, whatever it is marked with.
+            # Any other routine runs with all corrections, whatever it is marked with, and has admitted no row.
             relied_on = {
                 function.id for function in self.catalog.functions(database_id) if function.is_immutable
             }
+            for owner in (*self.catalog.tables(database_id), *self.catalog.types(database_id)):
+                relied_on.update(*(one.used_ids for part, _, one in _parts(owner) if part.kind not in KEPT))
             held_ids: set[int] = set()
             for table in self.catalog.tables(database_id):
-                relied_on.update(*(one.used_ids for part, _, one in _parts(table) if part.kind is Kind.INDEX))
                 for part, called_ids in holders_in(self.catalog, calls, table):
                     held_ids |= called_ids
                     if part.kind in KEPT and not called_ids.isdisjoint(here):
