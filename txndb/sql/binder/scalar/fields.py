@@ -94,7 +94,7 @@ def row_null_test(row: Expr, negated: bool) -> Expr:
 def field_null_test(st: BindContext, node: ast.IsTest, field: Expr) -> Expr:
     """Bind IS [NOT] NULL for one field of a row constructor. A field that is itself a constructor is never NULL.
 
-    An older definition tests the fields of such a field instead (`compat`).
+    An older definition tests the fields of such a field instead (`corrections`).
     """
     is_constructor = isinstance(field, MakeArray) and field.type.oid == RECORD.oid
     if is_constructor and not st.corrects(node, Correction.ROWS_AND_XML):

@@ -28,7 +28,7 @@ class Counter(msgspec.Struct, frozen=True):
 
     @staticmethod
     def decode(sequence: SequenceDesc, data: bytes, members: Callable[[], Iterable[int]]) -> Counter:
-        """Decode a counter. The old form (`compat`) lists no holders, so all `members` count as such."""
+        """Decode a counter. The old form (`old_counter`) lists no holders, so all `members` count as such."""
         stored = msgspec.msgpack.decode(data)
         if isinstance(stored, dict):
             return msgspec.convert(stored, Counter)
