@@ -139,6 +139,7 @@ class SequenceAccess(Protocol):
     def next_rowid(self, floor: int = 0) -> int: ...
     def next_rowids(self, count: int, floor: int) -> Sequence[int]: ...
     def nextval(self, sequence: SequenceDesc) -> int: ...
+    def record_ahead(self, storage_id: int, values: range) -> None: ...
     async def last_values(self, sequences: Sequence[SequenceDesc]) -> dict[int, int]: ...
 
 
@@ -220,6 +221,9 @@ class _NoSequences:
         raise _no_session()
 
     def nextval(self, sequence: SequenceDesc) -> int:
+        raise _no_session()
+
+    def record_ahead(self, storage_id: int, values: range) -> None:
         raise _no_session()
 
     async def last_values(self, sequences: Sequence[SequenceDesc]) -> dict[int, int]:

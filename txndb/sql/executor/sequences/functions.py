@@ -82,10 +82,10 @@ class SequenceState:
         """Make the next calls return the recorded sequence values from `position` on again, in the same order."""
         self._replayed = position
 
-    def record_ahead(self, sequence: SequenceDesc, values: range) -> None:
-        """Add values to the recording, for the statement's next run."""
-        assert self._drawn is not None
-        self._drawn += [(sequence.storage_id, value) for value in values]
+    def record_ahead(self, storage_id: int, values: range) -> None:
+        """Keep values for the statement's next run, if it is being recorded."""
+        if self._drawn is not None:
+            self._drawn += [(storage_id, value) for value in values]
 
     def stop_recording(self) -> None:
         self._drawn = None

@@ -28,7 +28,7 @@ class SequenceWait:
         if not values.cancelled() and values.exception() is None and statement.interruption is None:
             scheduler = context.services.scheduler
             began_us = scheduler.now_us()
-            context.sequences.record_ahead(self._sequence, values.result())
+            context.sequences.record_ahead(self._sequence.storage_id, values.result())
             is_submitted = not context.sequences.are_values_void() and self._submit()
             scheduler.charge(context.flow.tenant, began_us)
             if is_submitted:
