@@ -38,7 +38,7 @@ def test_pg_terminate_backend_ends_an_idle_transaction_on_another_node(urls):
 def test_notice_about_an_idle_transaction_arrives_while_the_statement_waits(urls):
     with psycopg.connect(urls[0], autocommit=True) as writer, psycopg.connect(urls[1]) as idle:
         writer.execute("CREATE TABLE awaited AS SELECT 1 AS v")
-        idle.execute("TABLE awaited")
+        idle.execute("TABLE awaited FOR SHARE")
         messages = []
 
         def end_idle_transaction(notice):
