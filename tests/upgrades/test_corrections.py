@@ -168,6 +168,19 @@ BODIES = {
         "0",
         "-2",
     ),
+    "zone name in json_exists": (
+        22,
+        """LANGUAGE sql AS $$ SELECT json_exists('"2020-01-01 00:00:00Z"', '$.datetime()')::text $$""",
+        "false",
+        "true",
+    ),
+    "zone name in json_table": (
+        22,
+        """LANGUAGE sql AS $$ SELECT e::text FROM json_table('"2020-01-01 00:00:00Z"', '$' """
+        """COLUMNS (e bool EXISTS PATH '$.datetime()')) $$""",
+        "false",
+        "true",
+    ),
     "atomic": (22, "BEGIN ATOMIC SELECT (10.0 ^ (-6 * length(t)) > 0)::text; END", "false", "true"),
 }
 
@@ -199,6 +212,52 @@ def test_routine_is_corrected_with_its_indexes_once_no_generated_column_calls_it
         assert await rows(session, "INSPECT DATABASE") == []
 
     run_async(scenario())
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "LANGUAGE sql AS 'SELECT is_right FROM outer_view'",
+        "LANGUAGE sql AS 'SELECT is_right FROM calling_view'",
+        "RETURN (SELECT is_right FROM outer_view)",
+        "LANGUAGE plpgsql AS $$ DECLARE b bool; BEGIN EXECUTE 'TABLE outer_' || 'view' INTO b; RETURN b; END $$",
+    ],
+    ids=["text", "routine in the view", "standard body", "execute"],
+)
+def test_views_keep_their_meaning_in_a_routine_until_its_indexes_are_rebuilt(body):
+    script = f"""CREATE VIEW inner_view AS SELECT 10.0 ^ -18 > 0 AS is_right;
+        CREATE VIEW outer_view AS TABLE inner_view;
+        CREATE FUNCTION f(n int) RETURNS bool IMMUTABLE LANGUAGE plpgsql AS 'BEGIN END';
+        CREATE FUNCTION g() RETURNS bool LANGUAGE sql AS 'SELECT 10.0 ^ -18 > 0';
+        CREATE VIEW calling_view AS SELECT g() AS is_right;
+        CREATE OR REPLACE FUNCTION f(n int) RETURNS bool IMMUTABLE {body};
+        CREATE TABLE t (n int); INSERT INTO t VALUES (1); CREATE INDEX ON t (f(n))"""
+    query = "SELECT f(n) FROM t WHERE f(n) = f(1)"
+
+    async def scenario():
+        database = await old_database(22, script)
+        session = await database.session()
+        await run(session, "SET enable_seqscan = off")
+        assert await rows(session, "TABLE outer_view") == [(True,)]
+        assert await rows(session, query) == [(False,)]
+        assert await correct(database) == {}
+        assert await rows(session, query) == [(True,)]
+        assert await rows(session, "INSPECT DATABASE") == []
+
+    run_async(scenario())
+
+
+def test_check_that_casts_text_to_an_interval_with_fields_is_tested_again():
+    script = "CREATE TABLE t (t text CHECK (t::interval day >= '1 day')); INSERT INTO t VALUES ('2')"
+
+    async def scenario():
+        database = await old_database(22, script)
+        session = await database.session()
+        assert await correct(database) == {}
+        assert await rows(session, "INSPECT DATABASE") == []
+        return await rows(session, "SELECT convalidated FROM pg_constraint WHERE conname = 't_t_check'")
+
+    assert run_async(scenario()) == [(False,)]
 
 
 def test_check_that_calls_a_routine_which_is_not_immutable_is_tested_again():

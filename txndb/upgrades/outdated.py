@@ -2,6 +2,7 @@
 
 The binder decides that: a definition is outdated if, while it is bound, an expression is denied a correction
 (`txndb.sql.binder.scalar.corrections`). The text of a routine is bound only as it runs, so it is judged by its words.
+A routine that may read a view counts as outdated too.
 
 Views, policies, defaults and the like do not appear here, because they are always bound with every correction. So are
 checks, but one that is not marked as corrected has not been tested against the stored rows yet.
@@ -13,7 +14,7 @@ import asyncio
 import enum
 import re
 from collections.abc import Callable, Iterator
-from functools import partial
+from functools import lru_cache, partial
 from typing import Final, NamedTuple
 
 from txndb.errors import SqlError, best_effort
@@ -51,7 +52,8 @@ WORDS: Final = {
     Correction.EXPRESSIONS: re.compile("."),
     Correction.ROWS_AND_XML: re.compile(r"between|\)\s*(is\b|isnull|notnull)|xpath|xml_is_well|execute"),
     Correction.RESULTS_OF_18: re.compile(
-        r'\^|\bpow|quarter|qtr|\.\s*extract|"extract"|date_part|jsonb_path|@[?@]|ts_headline|execute'
+        r'\^|\bpow|quarter|qtr|\.\s*extract|"extract"|date_part|ts_headline|execute'
+        r"|jsonb_path|json_(exists|query|table|value)|@[?@]"
     ),
 }
 """For each correction, what the text of a routine contains in lower case if its results may change."""
@@ -138,6 +140,7 @@ class Survey:
         self.catalog = Catalog(0, ())
         self._outdated: dict[int, list[Outdated]] = {}
         """What is outdated by itself, regardless of the routines that it calls, by the id of its object."""
+        self._calls_in = lru_cache(maxsize=1)(RoutineCalls)
 
     async def advance(self, catalog: Catalog) -> Findings:
         catalog = catalog.tracking(None)
@@ -158,12 +161,16 @@ class Survey:
         routines = [outdated for outdated in own if outdated.kind is Kind.ROUTINE]
         for database_id in sorted({routine.database_id for routine in routines}):
             here = {routine.object_id: routine for routine in routines if routine.database_id == database_id}
-            calls = RoutineCalls(self.catalog, database_id)
+            calls = self._calls_in(self.catalog, database_id)
             # Any other routine runs with all corrections, whatever it is marked with, and has admitted no row.
             relied_on = {
                 function.id for function in self.catalog.functions(database_id) if function.is_immutable
             }
-            for owner in (*self.catalog.tables(database_id), *self.catalog.types(database_id)):
+            owners: list[TableDesc | TypeDesc] = [
+                *self.catalog.tables(database_id),
+                *self.catalog.types(database_id),
+            ]
+            for owner in owners:
                 relied_on.update(*(one.used_ids for part, _, one in _parts(owner) if part.kind not in KEPT))
             held_ids: set[int] = set()
             for table in self.catalog.tables(database_id):
@@ -204,6 +211,8 @@ class Survey:
             if function.corrections < correction <= wanted and not is_needless and function.sql_body is None:
                 if words.search(function.body.lower()):
                     return True
+        if self._calls_in(catalog, function.database_id).reads_view(function):
+            return True
 
         def bind(st: BindContext) -> None:
             for argument in function.arguments:

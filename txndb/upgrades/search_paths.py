@@ -11,7 +11,14 @@ from collections.abc import Iterable
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.catalog.descriptors import DatabaseDesc, Descriptor, FunctionDesc, IndexDesc, TableDesc
+from txndb.sql.catalog.descriptors import (
+    DatabaseDesc,
+    Descriptor,
+    FunctionDesc,
+    IndexDesc,
+    RoleDesc,
+    TableDesc,
+)
 from txndb.sql.catalog.routine_calls import RoutineCalls
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.inspection.inspector import inspecting
@@ -44,7 +51,7 @@ class SearchPaths:
         of_database, of_both = (
             [one for one in database.settings if one.role_id == role_id] for role_id in (0, table.owner_id)
         )
-        stored = (*of_database, *(owner.settings if owner else ()), *of_both)
+        stored = (*of_database, *(owner.settings if isinstance(owner, RoleDesc) else ()), *of_both)
         at_login = {one.name: one.value for one in stored}.get("search_path", self._default)
         paths = [(at_login, nearby), (nearby, at_login)]
         return list(dict.fromkeys(", ".join(filter(None, parts)) for parts in paths))

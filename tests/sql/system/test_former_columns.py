@@ -4,9 +4,11 @@ import base64
 import zlib
 from pathlib import Path
 
+import pytest
 from msgspec.structs import replace
 
 from tests.support.sql.harness import Database, error_of, rows, run_async
+from txndb.releases.versions import PREVIOUS_VERSION
 from txndb.sql.catalog.descriptors import decode_descriptor
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.system.relations import read_relations
@@ -85,3 +87,16 @@ def test_new_views_have_the_present_columns():
             await session.execute("DROP VIEW v")
 
     run_async(scenario())
+
+
+@pytest.mark.parametrize(
+    "query", ["SELECT attcacheoff FROM pg_attribute", "SELECT * FROM pg_prepared_statement()"]
+)
+def test_view_that_the_previous_release_could_not_read_must_wait_for_the_upgrade(query):
+    async def scenario():
+        session = await Database(PREVIOUS_VERSION).session()
+        await session.execute(query)
+        await session.execute("CREATE VIEW usual AS SELECT tableoid AS kind, * FROM pg_namespace")
+        return await error_of(session, f"CREATE VIEW v AS {query}")
+
+    assert run_async(scenario()).code == "0A000"

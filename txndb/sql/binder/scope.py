@@ -59,6 +59,8 @@ class ScopeColumn(msgspec.Struct):
     origin: Node | None = None
     range: int | str | None = None
     """The id of the column's FROM item in a definition to be stored. `origin` is the node that refers to the column."""
+    is_former: bool = False
+    """Whether it is a column of the system catalog that PostgreSQL has dropped or renamed."""
 
     def read(self) -> Expr:
         """Return the column's value, and record that the statement needs SELECT on it."""
@@ -200,6 +202,8 @@ class BindContext:
     """The innermost expression that is being bound."""
     is_as_stored = False
     """Whether the statement's own syntax must be bound as in a stored definition, which it will become or match."""
+    is_in_older_routine = False
+    """Whether the statement belongs to a routine that lacks a `Correction`, because an index may hold its results."""
 
     def __init__(
         self,

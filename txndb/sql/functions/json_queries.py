@@ -54,6 +54,7 @@ class QueryFunction(msgspec.Struct, frozen=True, kw_only=True):
     omits_quotes: bool
     raises_on_empty: bool
     raises_on_error: bool
+    reads_zone_names: bool = False
     keeps_json_text: bool = False
     """Whether JSON_VALUE spells booleans and times as JSON does. PostgreSQL does so for a domain with constraints."""
 
@@ -62,7 +63,14 @@ class QueryFunction(msgspec.Struct, frozen=True, kw_only=True):
     ) -> tuple[int, Datum]:
         """Return the outcome, and the result if that is `FOUND`."""
         try:
-            items = path.items_of(root, json_path, variables, ctx, only_any=self.name == "json_exists")
+            items = path.items_of(
+                root,
+                json_path,
+                variables,
+                ctx,
+                reads_zone_names=self.reads_zone_names,
+                only_any=self.name == "json_exists",
+            )
             if self.name == "json_exists":
                 return FOUND, self.convert(ctx, bool(items))
             if items:
@@ -150,6 +158,7 @@ class TableLevel(msgspec.Struct, frozen=True):
     """The function and the path of each column, or None for FOR ORDINALITY."""
     nested: tuple[TableLevel, ...]
     raises_on_error: bool
+    reads_zone_names: bool
 
     @property
     def width(self) -> int:
@@ -157,7 +166,7 @@ class TableLevel(msgspec.Struct, frozen=True):
 
     def rows(self, ctx: EvalContext, root: Any, variables: Variables) -> Iterator[tuple[Datum, ...]]:
         try:
-            items = path.items_of(root, self.path, variables, ctx)
+            items = path.items_of(root, self.path, variables, ctx, reads_zone_names=self.reads_zone_names)
         except SqlError as error:
             if self.raises_on_error or not path.is_data_error(error):
                 raise

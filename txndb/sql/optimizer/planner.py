@@ -63,6 +63,7 @@ from txndb.sql.plan.physical import (
 )
 from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.core import TEXT, SqlType
+from txndb.sql.types.corrections import ALL_CORRECTIONS
 
 
 class Rewritten(msgspec.Struct, frozen=True):
@@ -100,6 +101,7 @@ def plan_statement(
     bind_context.required_privileges.with_policies &= to_run
     if bind_context.variables is not None:
         node = bind_context.variables.prepared(bind_context, node)
+        bind_context.is_in_older_routine = bind_context.variables.corrections < ALL_CORRECTIONS
     if for_cursor and isinstance(node, ast.Query):
         bind_context.cursor_query = node
     bind_context.plan_modifying_cte = partial(_bind_modification, bind_context)

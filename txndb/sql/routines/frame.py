@@ -13,7 +13,6 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.scalar.calls import gives_whole_result
-from txndb.sql.binder.scalar.corrections import with_corrections
 from txndb.sql.binder.scalar.domains import find_domain
 from txndb.sql.binder.scalar.fields import with_field
 from txndb.sql.binder.scalar.variables import TRANSITION, Variables, not_assigned
@@ -240,28 +239,24 @@ class Activation:
         values = [value for value, _ in given]
         types = tuple(type_of_record(v) if t == RECORD and v is not None else t for v, t in given)
         answer = StatementOutcome(0, [], None)
+        corrections = self.program.body.given.corrections
         for node in self.call_stack.context.services.parsed(text):
-            kind = "dynamic"
-            if (corrections := self.program.body.given.corrections) < ALL_CORRECTIONS and isinstance(
-                node, PLANNED
-            ):
-                kind = f"dynamic with the corrections up to {corrections}"
-                node = with_corrections(node, corrections)
             for_cursor = reader.needs_cursor(node)
             source = Source(
                 text[node.pos - 1 : node.end],
                 node,
                 param_types=types,
-                kinds=(kind, *types),
+                kinds=("dynamic", *types),
                 for_cursor=for_cursor,
             )
             if (
                 slots
+                or corrections < ALL_CORRECTIONS
                 or not isinstance(node, PLANNED)
                 or any(isinstance(n, ast.Param) and n.index > len(given) for n in nodes_in(node))
             ):
                 # Other statements share the node's plan cache.
-                source.variables = Variables(slots, len(sql.using))
+                source.variables = Variables(slots, len(sql.using), corrections=corrections)
             if isinstance(node, PLANNED):
                 answer = self._run(self.call_stack.plan(source), values, 0)
             else:

@@ -197,7 +197,8 @@ def _all_rows(binder: BindsQueries, item: ast.TableRef, scope: Scope) -> Logical
         _note_origins(st, relation.oid, cols[: len(names)])
         _name_columns(scope, alias, names, cols[: len(names)], item.alias)
         scope.columns += (
-            ScopeColumn(col.name, alias, col, starred=False, listed=False) for col in cols[len(names) :]
+            ScopeColumn(col.name, alias, col, starred=False, listed=False, is_former=col.name != TABLEOID)
+            for col in cols[len(names) :]
         )
         scope.marks.update((alias, col) for col in cols if not col.nullable)
         # This relation is a table in PostgreSQL, so it has `xmin`.

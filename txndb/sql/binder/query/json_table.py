@@ -27,7 +27,7 @@ from txndb.sql.binder.scalar.json_syntax import (
     refuse_aggregate_clauses,
     word_of,
 )
-from txndb.sql.binder.scalar.revisions import with_bound_semantics
+from txndb.sql.binder.scalar.revisions import reads_zone_names, with_bound_semantics
 from txndb.sql.binder.scalar.srf import join_function_scan
 from txndb.sql.binder.scope import BindsExprs
 from txndb.sql.functions.json_queries import QueryFunction, TableLevel, table_rows
@@ -55,7 +55,7 @@ def bind_json_table(binder: BindsExprs, call: ast.FunctionCall) -> Logical:
     on_error = word_of(clauses, "ON ERROR", "EMPTY ARRAY")
     if on_error not in ("EMPTY ARRAY", "ERROR"):
         raise sql_error(SqlState.SYNTAX_ERROR, "invalid ON ERROR behavior", position=clauses["ON ERROR"].pos)
-    table = _Columns(binder, raises_on_error=on_error == "ERROR")
+    table = _Columns(binder, call, raises_on_error=on_error == "ERROR")
     level = table.add_level(clauses | {"PATH": ast.JsonClause("PATH", str(path.value), pos=path.pos)})
     passing, values = bind_passing(binder, clauses)
     # Calls are equal if their names and arguments are, so the first argument tells this table from others.
@@ -89,12 +89,13 @@ def _function_name(target: Target, clauses: Clauses) -> str:
 class _Columns:
     """Collects the columns of all levels of one JSON_TABLE."""
 
-    def __init__(self, binder: BindsExprs, *, raises_on_error: bool) -> None:
+    def __init__(self, binder: BindsExprs, call: ast.FunctionCall, *, raises_on_error: bool) -> None:
         self.cells: list[Col] = []
         """The columns of the scan, which are an outcome and a value for each output column."""
         self.outputs: list[Col] = []
         self.values: list[Expr] = []
         self._binder = binder
+        self._reads_zone_names = partial(reads_zone_names, binder.st, call)
         self._raises_on_error = raises_on_error
         self._names: set[str] = set()
 
@@ -108,7 +109,8 @@ class _Columns:
             )
         columns = tuple(self._add_column(column) for column in listed if column.name)
         nested = tuple(self.add_level(clauses_in(column.clauses)) for column in listed if not column.name)
-        return TableLevel(_path(clauses["PATH"]), columns, nested, self._raises_on_error)
+        path = _path(clauses["PATH"])
+        return TableLevel(path, columns, nested, self._raises_on_error, self._reads_zone_names(path))
 
     def _claim(self, name: str, position: int) -> None:
         if name in self._names:
@@ -137,6 +139,5 @@ class _Columns:
         if target.domain_id:  # A row of another nested path has no value for the domain to check.
             value = Case(cell.type, ((IsTest(BOOL, outcome, "NULL", True), value),), Const(cell.type, None))
         self.values.append(value)
-        return function, _path(
-            clauses["PATH"]
-        ) if "PATH" in clauses else f"$.{encode_basestring(column.name)}"
+        path = _path(clauses["PATH"]) if "PATH" in clauses else f"$.{encode_basestring(column.name)}"
+        return replace(function, reads_zone_names=self._reads_zone_names(path)), path

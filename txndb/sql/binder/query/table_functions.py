@@ -12,6 +12,8 @@ from typing import NamedTuple
 
 from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
+from txndb.sql.binder.definitions.former_catalog import former_order
 from txndb.sql.binder.query.json_table import bind_json_table, is_json_table
 from txndb.sql.binder.scalar import functions as fns
 from txndb.sql.binder.scalar.calls import bind_routine
@@ -126,6 +128,8 @@ def _bind(
         own = _of_user(exprs, item, call, defined)
         if own is not None:
             return [own]
+        if former_order(name):
+            st.check_storable(f"function {name}", Since.ONE_CATALOG)
         if name in ROW_FUNCTIONS or name == "crosstab":
             args = [exprs.bind(a) for a in call.args]
             if defined is None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from txndb.sql.binder.definitions.restorer import restore_as_statement
+from txndb.sql.binder.definitions.restorer import restore, restore_as_statement
 from txndb.sql.binder.scalar.expressions import BindsQueries
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.acl.checker import AclChecker
@@ -19,7 +19,8 @@ from txndb.sql.plan.logical import Barrier, Logical
 
 
 def query_of_view(st: BindContext, view: ViewDesc) -> ast.Query:
-    query: ast.Query = restore_as_statement(st.catalog, view.query)
+    """Return a view's query. In an older routine it means what it did, until `txndb.upgrades` corrects the routine."""
+    query: ast.Query = (restore if st.is_in_older_routine else restore_as_statement)(st.catalog, view.query)
     return query
 
 

@@ -57,6 +57,7 @@ from txndb.sql.types.core import (
     names_objects,
     type_by_oid,
 )
+from txndb.sql.types.corrections import Correction
 from txndb.sql.types.datetime import interval
 from txndb.sql.types.nested import multiranges
 from txndb.sql.types.representations import ValueKind
@@ -108,8 +109,8 @@ def coerce(st: BindContext, expr: Expr, target: SqlType, context: Coercion, *, p
         return MakeArray(
             target, tuple(coerce(st, item, inner, context, position=position) for item in expr.items)
         )
-    if source.category == "S" and _has_fields(target) and not st.binds_definition:
-        # The fields give a unit only to the number in a literal. Stored values keep the meaning that they had.
+    if source.category == "S" and _has_fields(target) and _is_corrected(st):
+        # The fields give a unit only to the number in a literal.
         return coerce(st, coerce(st, expr, target.base, context, position=position), target, context)
     found = find_cast(source, target, context)
     if found is None and context == Coercion.EXPLICIT and is_user_range(source.oid):
@@ -216,6 +217,14 @@ def _check_lifted_string(inferred: SqlType | None, target: SqlType) -> None:
 
 def _has_fields(target: SqlType) -> bool:
     return target.oid == INTERVAL.oid and bool(interval.fields_of(target.typmod))
+
+
+def _is_corrected(st: BindContext) -> bool:
+    """Whether text is read as an interval before its fields apply. Older definitions keep the meaning that they had."""
+    node = st.expression
+    return not st.binds_definition or (
+        isinstance(node, ast.Correctable) and st.corrects(node, Correction.RESULTS_OF_18)
+    )
 
 
 def _coerce_unknown(

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
+from txndb.releases.versions import Since
 from txndb.sql.binder.scalar import functions as fns
 from txndb.sql.binder.scalar import json_constructors, json_queries, json_syntax
 from txndb.sql.binder.scalar.calls import bind_routine
@@ -1180,6 +1181,8 @@ def resolve_column(statement: BindContext, scope: Scope, node: ast.ColumnRef) ->
                 chain[-1].host.positions.setdefault(found[0].col.id, node.pos)
             if (resolver := statement.resolving(node)) and found[0].origin is not None:
                 resolver.values[node.pos] = found[0].origin
+            if found[0].is_former:
+                statement.check_storable(f'column "{found[0].name}"', Since.ONE_CATALOG)
             return _through(statement, chain, found[0].read())
         if len(node.parts) == 2 and current.has_table(node.parts[0]):
             break  # the table hides one of the same name further out

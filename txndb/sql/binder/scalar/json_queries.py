@@ -27,6 +27,7 @@ from txndb.sql.binder.scalar.json_syntax import (
     word_of,
 )
 from txndb.sql.binder.scalar.revisions import (
+    reads_zone_names,
     with_json_semantics,
 )
 from txndb.sql.binder.scope import BindsExprs
@@ -189,6 +190,8 @@ def bind_query_function(binder: BindsExprs, call: ast.FunctionCall) -> Expr:
         function = replace(function, keeps_json_text=True)
     document = bind_document(binder, document_node, JSONB)
     path = _bind_path(binder, path_node)
+    path_text = path.value if isinstance(path, Const) else None
+    function = replace(function, reads_zone_names=reads_zone_names(binder.st, call, path_text))
     passing, values = bind_passing(binder, clauses)
     input_cast = find_cast(UNKNOWN, target.type)
     is_immutable = (

@@ -38,6 +38,7 @@ from txndb.sql.types.core import (
     element_of,
 )
 from txndb.sql.types.corrections import Correction
+from txndb.sql.types.json.pathtext import has_datetime_methods
 from txndb.sql.types.postgres_versions import BY_MAJOR, PostgresVersion
 from txndb.sql.types.textio import text_parser
 
@@ -77,6 +78,13 @@ def _has_results_of_18(st: BindContext, *, is_stored: bool) -> bool:
 def with_bound_semantics(st: BindContext, fn: Implementation) -> Implementation:
     """Adapt a function that reads `EvalContext.semantics`, so that a stored definition follows its database."""
     return partial(call_as_stored, stored_version(st).major, fn) if st.binds_definition else fn
+
+
+def reads_zone_names(st: BindContext, call: ast.FunctionCall, path: str | None) -> bool:
+    """Whether a path of JSON_VALUE or the like reads times with zone names. `path` is None unless it is constant."""
+    if path is not None and not has_datetime_methods(path):
+        return False
+    return stored_version(st).reads_zone_names_in_json_paths or st.corrects(call, Correction.RESULTS_OF_18)
 
 
 def with_json_semantics(st: BindContext, call: Call, target: SqlType) -> Call:

@@ -445,13 +445,17 @@ def _run(
 
 
 def items_of(
-    root: Any, path: str, variables: dict[str, Any], ctx: EvalContext, *, only_any: bool = False
+    root: Any,
+    path: str,
+    variables: dict[str, Any],
+    ctx: EvalContext,
+    *,
+    reads_zone_names: bool,
+    only_any: bool = False,
 ) -> list[Any]:
     """Evaluate a JSON path over loaded values for SQL/JSON. With `only_any`, lax mode stops at the first item."""
     mode, tree = parse(path)
-    run = _Run(
-        mode, root, variables, ctx, reads_zone_names=ctx.semantics.postgres.reads_zone_names_in_json_paths
-    )
+    run = _Run(mode, root, variables, ctx, reads_zone_names=reads_zone_names)
     return _collected((run.witnesses if only_any else run.values)(tree, root))
 
 
