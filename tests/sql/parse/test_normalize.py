@@ -41,7 +41,8 @@ def restore_constants(node: Any, sql: str, normalized: Normalized) -> Any:
     if isinstance(node, ast.Insert):
         changes["column_positions"] = tuple(map(normalized.original_position, node.column_positions))
     changed = msgspec.structs.replace(node, **changes)
-    if isinstance(changed, ast.Unary) and changed.op == "-" and isinstance(changed.arg, ast.Literal):
+    is_restored_operand = isinstance(changed, ast.Unary) and changed.arg != node.arg
+    if is_restored_operand and changed.op == "-" and isinstance(changed.arg, ast.Literal):
         value = changed.arg.value
         if changed.arg.kind == "numeric":  # The parser folds the sign into a constant.
             return ast.Literal("numeric", negate(value))

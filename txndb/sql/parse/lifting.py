@@ -73,6 +73,8 @@ def _judge_literals(tree: ast.Statement) -> Iterator[tuple[ast.Literal, Lifting]
             yield node, Lifting.ALWAYS
         elif isinstance(node, ast.Query) and isinstance(node.limit, ast.Literal):
             limits.append(node.limit)
+        elif isinstance(node, ast.Query) and isinstance(node.limit, ast.Unary):
+            kept.append(node.limit)  # FETCH FIRST allows a sign only before a number.
         kept += _kept_parts(node)
     for literal in limits:
         yield literal, Lifting.UNLESS_ONE
