@@ -20,6 +20,7 @@ def is_locked(world, statement):
 def test_row_that_caused_a_filter_error_stays_locked_after_rollback_to_savepoint(query):
     world = leased()
     one = world.connect(2)
+    world.execute(one, "SET txndb.reader_yield_after = 0")
     with pytest.raises(TxndbError, match="division by zero"):
         world.execute(one, "BEGIN", "SAVEPOINT s", f"{query} FROM t WHERE 1 / (v - 10) > 0")
     world.execute(one, "ROLLBACK TO s")

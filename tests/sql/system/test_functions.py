@@ -69,7 +69,7 @@ EXPRESSIONS = {
     "pg_is_in_recovery()": "f",
     "pg_encoding_to_char(6)": "UTF8",
     "pg_char_to_encoding('utf-8')": "6",
-    "version() like 'PostgreSQL 15%'": "t",
+    "version() like 'PostgreSQL 18%'": "t",
     "current_setting('search_path')": '"$user", public',
     "current_setting('no.such', true)": None,
     "obj_description('emp'::regclass, 'pg_class')": None,
