@@ -1,1 +1,1 @@
-"""What keeps releases compatible with each other: versions, builds, and the former names of modules."""
+"""What keeps releases compatible with each other: their versions and builds."""

@@ -4,7 +4,7 @@ Most columns store only the flag `not_null`. Their constraint is that of the par
 otherwise a local one with the default name. DDL that would change such a derived constraint, such as a RENAME of its
 table, stores it first.
 
-A name that another constraint of the table has counts as not given. Sessions that behave as PostgreSQL 15 cause that.
+A name that another constraint of the table has counts as not given. Releases up to 0.22 could store that.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The databases `template0` and `template1`, and the state of a template that is being copied.
 
 A cluster stores neither of the two until it is first used: by a connection to `template1`, or by a statement that
-alters one. Until then they are empty, and only sessions that behave as PostgreSQL 18 list them. So older stores need no
-migration, may have ordinary databases of these names, and show their programs the same databases as before.
+alters one. Until then they are listed, and empty. So older stores need no migration, and may have ordinary databases of
+these names.
 """
 
 from __future__ import annotations

@@ -139,9 +139,7 @@ class Extension:
     the extension is installed.
     """
     versions: tuple[str, ...]
-    """The versions that PostgreSQL 15 can install. The last is the default. In txndb, all provide the same
-    functions.
-    """
+    """The versions that PostgreSQL can install. The last is the default. In txndb, all provide the same functions."""
     comment: str
     members: Callable[[], Iterable[Builtin]] = tuple
     trusted: bool = True

@@ -1,7 +1,7 @@
 """pg_catalog and information_schema: virtual tables and functions that describe the catalog as PostgreSQL does.
 
-Clients (psql, drivers, ORMs) query these relations to learn which objects exist. Every system relation of PostgreSQL 15
-and 18 is here with its columns (see `relations`). The relations that describe unsupported features are empty, as are
+Clients (psql, drivers, ORMs) query these relations to learn which objects exist. Every system relation of PostgreSQL 18
+is here with its columns (see `relations`). The relations that describe unsupported features are empty, as are
 those in `without_effect.toml`.
 
 Rows come from the statement's catalog, the session and the node's statistics. Only sizes and large objects are stored.
@@ -12,7 +12,7 @@ Invariants
 1. Built-in types, system relations and operator classes have PostgreSQL's oids. The oid of a stored object is its id.
 2. Rows do not depend on the node that computes them.
 
-Reference: PostgreSQL 15 documentation, chapters 37 and 54.
+Reference: PostgreSQL 18 documentation, chapters 35, 52 and 53.
 """
 
 from __future__ import annotations

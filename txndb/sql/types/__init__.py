@@ -1,6 +1,6 @@
 """The SQL type system: types, the text and binary forms of their values, and casts.
 
-Semantics and errors are those of PostgreSQL 15. `core` lists the types and how their values are represented; `textio`
+Semantics and errors are those of PostgreSQL 18. `core` lists the types and how their values are represented; `textio`
 and `binio` have the wire formats. This layer knows no catalog and no clock: whatever depends on the session comes in an
 `EvalContext`.
 """

@@ -1,7 +1,6 @@
 """CREATE, ALTER and DROP ROLE.
 
-In a session that behaves as PostgreSQL 15, CREATEROLE allows managing every role but superusers. Since PostgreSQL 16,
-it also needs the option ADMIN on the role, which its creator gets.
+Managing a role takes CREATEROLE and the option ADMIN on that role, which its creator gets.
 
 The role `root` cannot be renamed or lose SUPERUSER or LOGIN, because internal work runs as root, and so that
 administrators cannot lock themselves out.

@@ -210,8 +210,8 @@ async def _add_foreign_key(c: DdlContext, table: TableDesc, key: ForeignKeyDesc,
 def _share_identities(c: DdlContext, earlier: Descriptor | None, parent: TableDesc, child: TableDesc) -> None:
     """Make a partition's columns follow the identity columns of its parent.
 
-    They begin to do so when the partition or the identity is new, and only since PostgreSQL 17. `earlier` is the
-    parent before the statement, or None if the partition is new.
+    They begin to do so when the partition or the identity is new. `earlier` is the parent before the statement, or
+    None if the partition is new.
     """
     earlier_columns = earlier.columns if isinstance(earlier, TableDesc) else ()
     known = {column.sequence_id for column in earlier_columns if column.identity}
