@@ -89,7 +89,7 @@ def test_keys_round_trip_and_compiled_and_interpreted_codecs_agree(
         back = decode(data, 2)
         assert _compare(kinds, descending, row, back) == 0
         assert [type(value) for value in back] == [type(value) for value in row]
-        assert keys.decode_key(data, descending, 2) == back or any(value != value for value in back)
+        assert keys.key_decoder(descending)(data, 2) == back or any(value != value for value in back)
 
 
 @given(st.lists(st.tuples(st.none() | VALUES["int"], st.none() | VALUES["str"]), min_size=2, max_size=6))
@@ -168,8 +168,7 @@ def test_the_key_space_is_divided_as_documented() -> None:
     assert (
         keys.table_prefix(300) < IndexLocation(300, 9).prefixes[0] < keys.prefix_end(keys.table_prefix(300))
     )
-    low, high = keys.range_span(7)
-    assert low <= keys.range_key(7, b"") and keys.range_key(7, b"\xff" * 5) < high <= keys.range_key(8, b"")
+    assert keys.range_key(7, b"") < keys.range_key(7, b"\xff" * 5) < keys.range_key(8, b"")
     assert keys.decode_table_prefix(IndexLocation(300, 2).prefixes[0] + b"\x28") == (
         300,
         2,

@@ -92,6 +92,14 @@ def image(engine: VersionedEngine) -> list[tuple[bytes, bytes]]:
     return list(engine.physical.iterate(b"", b"\xff"))
 
 
+def from_image(pairs: list[tuple[bytes, bytes]]) -> VersionedEngine:
+    engine, batch = MemoryEngine(), WriteBatch()
+    for key, value in pairs:
+        batch.put(key, value)
+    engine.write(batch)
+    return VersionedEngine(engine)
+
+
 def run_once(entries: list[Entry]) -> tuple[VersionedEngine, list[Verdict]]:
     engine = bootstrap_engine()
     state = load(engine)
@@ -113,7 +121,7 @@ def replaces_version(engine: VersionedEngine, candidate: Entry) -> bool:
 
     Locks prevent that, because the next writer of a key commits at a later timestamp.
     """
-    trial = VersionedEngine(MemoryEngine.from_image(image(engine)))
+    trial = from_image(image(engine))
     apply(load(trial), [candidate])
     return any(trial.get(version) not in (None, stored) for version, stored in engine.iterate(DATA, DATA_END))
 
@@ -168,9 +176,7 @@ def test_stored_state_is_independent_of_batching_and_log_replay(
         images.append(image(engine))
     assert found == verdicts
     assert image(engine) == image(reference)
-    crashed = VersionedEngine(
-        MemoryEngine.from_image(data.draw(st.sampled_from(images), label="what the crash left"))
-    )
+    crashed = from_image(data.draw(st.sampled_from(images), label="what the crash left"))
     state = load(crashed)
     while (done := state.applied_index - RAFT_INITIAL_INDEX) < len(entries):
         apply(state, entries[done : done + data.draw(st.integers(1, len(entries)), label="replayed")])
@@ -194,7 +200,7 @@ def test_transaction_outcomes_never_change_and_no_version_is_newer_than_max_appl
                 status = outcomes(state, number, anchor)
                 assert decided.setdefault((number, anchor), status) in (0, status)
                 decided[number, anchor] = status
-        newest = mvcc.newest_version_ts(state.engine, b"a", b"z")
+        newest = mvcc.scan(state.engine, b"a", b"z").max_version_ts
         assert newest <= state.max_applied_ts or state.descriptor.generation > 1
 
 

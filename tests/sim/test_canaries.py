@@ -21,7 +21,7 @@ from txndb.sim.canaries import (
     CHECK_MESSAGES,
     Canary,
     SeedResult,
-    catcher,
+    check_of,
     hunt,
     judge,
     line_of,
@@ -29,7 +29,6 @@ from txndb.sim.canaries import (
 )
 from txndb.sim.cli import command
 from txndb.sim.run import Request
-from txndb.sim.world import Report
 
 IN_GATE = "T2 S1 G1 stale-lease ack-before-persist L2 P1 M4 K8 A1 D11 U4 I1-catalog B2 Q4 Z6"
 """The gate runs these canaries, and `make release-check` runs the others."""
@@ -98,8 +97,7 @@ def test_uncaught_canary_is_reported_as_not_caught() -> None:
     ],
 )
 def test_failed_check_is_identified_from_the_violation_message(violation: str, by: str) -> None:
-    report = Report(1, False, violation, 0, 0.0, 0.0, {}, {}, {}, "")
-    assert catcher(Request(workload="bank"), report) == by
+    assert check_of(violation, "bank") == by
 
 
 def test_seeds_without_a_relevant_workload_are_counted_as_not_detecting_the_canary() -> None:

@@ -20,7 +20,6 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from tests.support.storage.engines import DISK_ENGINES, installed_disk_engines, open_engine, write
 from txndb.errors import StoreError
 from txndb.storage.engine import Engine
-from txndb.storage.memory import MemoryEngine
 
 
 @pytest.fixture(params=["memory", *DISK_ENGINES])
@@ -133,16 +132,6 @@ def test_sync_and_memtable_flushes_change_nothing_visible(engine: Engine) -> Non
         engine.sync()
         engine.flush_memtables()
     assert len(pairs(engine)) == 20 and not engine.needs_flush()
-
-
-def test_a_checkpoint_is_a_consistent_copy(name: str, engine: Engine, tmp_path: Path) -> None:
-    write(engine, ("put", b"a", b"1"), ("put", b"b", b"2"))
-    path = str(tmp_path / "copy")
-    engine.checkpoint(path)
-    write(engine, ("put", b"a", b"changed"))
-    copy: Engine = MemoryEngine.open_checkpoint(path) if name == "memory" else open_engine(name, Path(path))
-    assert pairs(copy) == [(b"a", b"1"), (b"b", b"2")]
-    copy.close()
 
 
 def test_size_estimate_of_a_key_span_is_close_to_its_data_size(engine: Engine) -> None:

@@ -82,7 +82,7 @@ def test_values_round_trip_and_are_never_mistaken_for_tombstones(
     assert mvcc.get(engine, b"k") == (value, 1)
     assert mvcc.scan(engine, b"", KEY_END).rows == [(b"k", value)]
     assert mvcc.scan(engine, b"", KEY_END, reverse=True).rows == [(b"k", value)]
-    stored = mvcc.encode_value(value)
+    ((_, _, stored),) = mvcc.versions([(b"k", value)], 1)
     assert stored != mvcc.TOMBSTONE and mvcc.decode_value(stored) == value
 
 
@@ -128,8 +128,6 @@ def test_scan_seeks_past_keys_with_many_versions(engine: VersionedEngine, revers
         value = b"%d" % min(ts, 2000)
         assert page.rows == [(b"k%d" % i, value) for i in range(5)][:: -1 if reverse else 1]
         assert page.examined < 120
-    assert mvcc.newest_version_ts(engine, b"k1", b"k3") == 2000
-    assert mvcc.newest_version_ts(engine, b"x", b"y") == 0
 
 
 def test_gc_keeps_a_tombstone_while_older_versions_remain(engine: VersionedEngine) -> None:
@@ -315,12 +313,6 @@ class MvccMachine(RuleBasedStateMachine):
             assert b"".join(values) == b"".join([value for value, _ in decided if value is not None])
             exact = max((version for _, version in decided), default=0)
             assert newest in (exact, max(exact, min(ts, engine.deletions.newest_ts)))
-
-    @rule(start=KEYS, end=KEYS)
-    def newest(self, start: bytes, end: bytes) -> None:
-        expected = max((max(v) for k, v in self.model.items() if start <= k < end and v), default=0)
-        for engine in self.engines:
-            assert mvcc.newest_version_ts(engine, start, end) == expected
 
     @precondition(lambda self: any(self.model.values()))
     @rule(raised=st.integers(0, 20), rows_max=st.sampled_from([2, 5, 1000]))

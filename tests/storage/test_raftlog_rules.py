@@ -67,21 +67,17 @@ def test_raft_log_survives_random_crashes_with_all_persistence_rules_enabled() -
 def test_p1_write_is_durable_only_after_its_own_flush_ends() -> None:
     """A write that is queued while a flush is in flight waits for the next flush."""
     log = open_log(new_disk(), create=True)
-    assert log.barrier() == log.durable
+    before = log.durable
     append(log, 1, 1, 3)
-    first = log.barrier()
-    assert first == log.durable + 1
     pending = log.begin_flush()
     assert pending is not None and log.begin_flush() is None
     append(log, 1, 4, 4)
-    second = log.barrier()
-    assert second == first + 1
     pending.run()
-    assert log.durable < first
+    assert log.durable == before
     log.end_flush(pending)
-    assert log.durable == first
+    assert log.durable == before + 1 and log.has_queued()
     flush(log)
-    assert log.durable == second == log.barrier()
+    assert log.durable == before + 2 and not log.has_queued()
 
 
 @pytest.mark.parametrize("fault", ["write", "short_write", "sync"])

@@ -50,7 +50,7 @@ def test_rocksdb_cursor_matches_the_memory_engine_across_deleted_and_overwritten
                     assert cursor.read(low, end, count) == model.cursor(keys[-1]).read(low, end, count)
         del cursor, pairs  # An iterator keeps the directory locked.
     with closing(RocksEngine(str(tmp_path / "db"))) as engine:
-        assert list(engine.iterate(b"", b"z")) == model.image()
+        assert list(engine.iterate(b"", b"z")) == list(model.iterate(b"", b"z"))
 
 
 @pytest.mark.parametrize("reverse", [False, True])

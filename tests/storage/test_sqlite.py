@@ -141,7 +141,7 @@ def test_reads_match_the_memory_engine_during_commits_purges_and_restarts(tmp_pa
                 comparison.engine = SqliteEngine(str(tmp_path))
     comparison.finish_iterators()
     settle(comparison.engine)
-    assert list(comparison.engine.iterate(*ALL)) == comparison.model.image()
+    assert list(comparison.engine.iterate(*ALL)) == list(comparison.model.iterate(*ALL))
     comparison.engine.close()
     with closing(connect(tmp_path / DATABASE_NAME)) as connection:
         assert connection.pragma("integrity_check") == "ok"

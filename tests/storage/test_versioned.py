@@ -59,7 +59,7 @@ def check_reads(rng: Random, engine: VersionedEngine, plain: MemoryEngine, ts: i
 
     values: dict[bytes, bytes | None] = dict.fromkeys(KEYS)
     timestamps = dict.fromkeys(KEYS, 0)
-    for engine_key, stored in reversed(plain.image()):
+    for engine_key, stored in reversed(list(plain.iterate(b"", b"\xff"))):
         key, version_ts = decode_data_key(engine_key)
         if version_ts <= ts:
             values[key] = mvcc.decode_value(stored) if stored else None
@@ -158,7 +158,7 @@ def test_store_keeps_the_old_layout_until_its_migration_begins() -> None:
     engine = VersionedEngine(physical)
     write(engine, [b"k"], 1, b"v")
     write(engine, [b"k"], 2, None)
-    assert physical.image() == [(data_key(b"k", 2), b""), (data_key(b"k", 1), b"v")]
+    assert list(physical.iterate(b"", b"\xff")) == [(data_key(b"k", 2), b""), (data_key(b"k", 1), b"v")]
 
 
 def test_wide_value_is_not_copied_into_the_live_row_key_space() -> None:

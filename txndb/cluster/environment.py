@@ -108,7 +108,7 @@ class Environment(Protocol):
     log_io: IoExecutor
     """Runs the Raft log's writes and syncs."""
     engine_io: IoExecutor
-    """Runs the engine's syncs and checkpoints."""
+    """Runs the engine's syncs and flushes."""
     log_disk: Disk
     is_volatile: bool
     """Whether the Raft log and the engine are in memory only, so that there is no need to wait for a flush."""

@@ -377,13 +377,6 @@ def key_decoder(descending: Sequence[bool]) -> Decoder:
     return decode
 
 
-def decode_key(key: bytes, descending: Sequence[bool], offset: int = 0) -> tuple[Datum, ...]:
-    """Decode one element of a key for each entry of `descending`, starting at `offset`. Each value is a bool, int,
-    float, Decimal, str, bytes (also for a uuid) or None.
-    """
-    return key_decoder(descending)(key, offset)
-
-
 def decode_element(key: bytes, offset: int, desc: bool = False) -> tuple[Datum, int]:
     """Decode the element at `offset`, and return its value and end offset. Raises `ValueError` if it is invalid."""
     if offset >= len(key):
@@ -552,12 +545,6 @@ def store_key(name: bytes) -> bytes:
 def range_key(range_id: int, name: bytes) -> bytes:
     """Return the storage engine key for a range-local value, which is replicated with its range but not versioned."""
     return RANGE_LOCAL + range_id.to_bytes(8, "big") + name
-
-
-def range_span(range_id: int) -> tuple[bytes, bytes]:
-    """Return the engine span that holds all range-local values of a range."""
-    start = RANGE_LOCAL + range_id.to_bytes(8, "big")
-    return start, prefix_end(start)
 
 
 def anchored_key(user_key: bytes, suffix: bytes) -> bytes:

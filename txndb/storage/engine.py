@@ -124,9 +124,6 @@ class Engine(Reader, Protocol):
     def sync(self) -> None:
         """Block until every earlier write is durable (call it in a worker)."""
 
-    def checkpoint(self, path: str) -> None:
-        """Write a consistent copy of the store into a new directory `path`."""
-
     def flush_memtables(self) -> None:
         """Sync, and start to write the memtables to disk with no write in between (rule P3). Call it in a worker.
 

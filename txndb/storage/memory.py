@@ -4,24 +4,20 @@ It behaves like `txndb.storage.rocks`, and passes the same conformance tests. In
 writes made after it was opened. To ensure that, a write first makes each open iterator copy the rest of its span.
 This is rare, because scans do not await.
 
-The data is lost when the process exits. `sync` has nothing to do; `image` and `from_image` copy the contents.
+The data is lost when the process exits. `sync` has nothing to do.
 """
 
 from __future__ import annotations
 
-import os
 import weakref
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Self
 
-import msgspec
 from sortedcontainers import SortedDict
 
 from txndb.errors import StoreError
 from txndb.storage.engine import DELETE, PUT, Cursor, Pair, SortedFile, WriteBatch
-
-_IMAGE_NAME = "image.msgpack"
 
 
 class MemoryEngine:
@@ -96,29 +92,6 @@ class MemoryEngine:
 
     def is_behind(self) -> bool:
         return False
-
-    def checkpoint(self, path: str) -> None:
-        os.makedirs(path)
-        with open(os.path.join(path, _IMAGE_NAME), "wb") as file:
-            file.write(msgspec.msgpack.encode(self.image()))
-
-    @classmethod
-    def open_checkpoint(cls, path: str) -> MemoryEngine:
-        """Load an engine from a directory that `checkpoint` wrote."""
-        with open(os.path.join(path, _IMAGE_NAME), "rb") as file:
-            pairs = msgspec.msgpack.decode(file.read(), type=list[tuple[bytes, bytes]])
-        return cls.from_image(pairs)
-
-    def image(self) -> list[tuple[bytes, bytes]]:
-        """All pairs, in order."""
-        return list(self._map.items())
-
-    @classmethod
-    def from_image(cls, pairs: list[tuple[bytes, bytes]]) -> MemoryEngine:
-        """An engine holding `pairs`."""
-        engine = cls()
-        engine._map.update(pairs)
-        return engine
 
     def approximate_bytes(self, start: bytes, end: bytes) -> int:
         """Estimate the span's size from a sample of about 256 pairs."""

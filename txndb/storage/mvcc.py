@@ -9,7 +9,7 @@ rows, are stored unchanged, which avoids copying them.
 a tombstone. They also return the highest timestamp among those versions, including tombstones and rows that the
 predicate rejected. A transaction needs it to commit above every version that it saw (rule T5). For `get` and
 `get_all` it is exact. A scan and `get_newest` do not visit deleted keys, so they return an upper bound, which includes
-the store's newest deletion. `newest_version_ts` gives the exact value for a span.
+the store's newest deletion.
 
 Garbage collection removes only versions that no read at or above the GC threshold can see. It removes a tombstone
 only together with all older versions of the key. The image of a transient row (rule X11) expires like a tombstone.
@@ -28,7 +28,6 @@ import sys
 import zlib
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
-from itertools import chain
 from typing import Final
 
 import msgspec
@@ -126,15 +125,8 @@ class GcPage(msgspec.Struct, gc=False):
 # ---- writing -------------------------------------------------------------------------------------------------------
 
 
-def encode_value(value: bytes) -> bytes:
-    """Encode a value for storage, escaping it so that it never equals `TOMBSTONE`."""
-    if value and value[0]:
-        return value
-    return _ESCAPE + value
-
-
 def decode_value(stored: bytes) -> bytes:
-    """The inverse of `encode_value`; `stored` is not a tombstone."""
+    """Remove the escape that `put` may have added. `stored` is not a tombstone."""
     return stored if stored[0] else stored[1:]
 
 
@@ -488,14 +480,6 @@ def scan(
         predicate=predicate,
         examined_max=examined_max,
     )
-
-
-def newest_version_ts(engine: VersionedEngine, start: bytes, end: bytes) -> int:
-    """The highest timestamp of any version, tombstones included, of the keys in [start, end); 0 when there is none."""
-    low, high = data_span(start, end)
-    history = _walk_history(engine.physical.cursor(high), low, high, stamp_of(TIMESTAMP_MAX))
-    live = engine.physical.iterate(*_live_span(start, end))
-    return timestamp_of(min((entry for _, entry in chain(live, history) if entry), default=_NO_VERSION))
 
 
 def _live_span(start: bytes, end: bytes) -> tuple[bytes, bytes]:

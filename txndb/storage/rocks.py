@@ -45,7 +45,6 @@ from rocksdict import (
     BlockBasedIndexType,
     BlockBasedOptions,
     Cache,
-    Checkpoint,
     DBCompressionType,
     IngestExternalFileOptions,
     Options,
@@ -396,16 +395,6 @@ class RocksEngine:
             return True
         has_costly_gaps = self._has_slow_gap or self._covered_gaps >= FLUSH_GAPS
         return has_costly_gaps and self._monotonic_s() >= self._early_flush_from_s
-
-    def checkpoint(self, path: str) -> None:
-        """Write a checkpoint to `path`. Writes are blocked meanwhile, because RocksDB switches the memtable for it."""
-        with self._lock:
-            self.sync()
-            try:
-                Checkpoint(self._db).create_checkpoint(path)
-            except Exception as error:  # the binding raises plain Exception
-                raise StoreError(f"cannot write a checkpoint of {self._path} to {path}: {error}") from error
-            self._unflushed_bytes = 0
 
     def approximate_bytes(self, start: bytes, end: bytes) -> int:
         """Return the size of the keys and values in [start, end), which is exact for small spans.

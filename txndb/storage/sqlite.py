@@ -212,16 +212,6 @@ class SqliteEngine:
     def _uncommitted_bytes(self) -> int:
         return sum(memtable.size_bytes for memtable in self._layers.memtables)
 
-    def checkpoint(self, path: str) -> None:
-        with self._commit_lock:
-            self.sync()
-            try:
-                Path(path).mkdir(0o700, parents=True)
-                create(Path(path, DATABASE_NAME), self._writer.copy_to)
-            except (apsw.Error, OSError) as error:
-                failure = f"cannot write a checkpoint of {self._directory} to {path}"
-                raise convert_error(error, self._directory, failure) from error
-
     def close(self) -> None:
         """Sync the engine unless it has failed, and release the directory's lock."""
         with self._commit_lock:

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -71,8 +70,8 @@ def connect(path: Path) -> apsw.Connection:
     return connection
 
 
-def create(path: Path, fill: Callable[[apsw.Connection], object] = lambda connection: None) -> None:
-    """Create the database file `path`, atomically and durably. `fill` may store data in it first."""
+def create(path: Path) -> None:
+    """Create the database file `path`, atomically and durably."""
     unfinished = _unfinished_path(path)
     for leftover in [*path.parent.glob(log_path(path).name), *path.parent.glob(f"{unfinished.name}*")]:
         leftover.unlink()
@@ -80,7 +79,6 @@ def create(path: Path, fill: Callable[[apsw.Connection], object] = lambda connec
     connection = _open(unfinished)
     try:
         connection.execute(_SCHEMA).fetchall()
-        fill(connection)
         connection.pragma("journal_mode", "wal")
     finally:
         connection.close()

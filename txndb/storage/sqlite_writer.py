@@ -193,11 +193,6 @@ class Writer:
             self._connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_TRUNCATE)
             self.needs_checkpoint = False
 
-    def copy_to(self, target: apsw.Connection) -> None:
-        """Replace the contents of another database with those of this one."""
-        with target.backup("main", self._connection, "main") as backup:
-            backup.step()
-
     def close(self) -> None:
         self._connection.close(force=True)
         os.close(self._log_descriptor)

@@ -27,7 +27,6 @@ from txndb.sim.canaries.checks import CHECK_MESSAGES as CHECK_MESSAGES
 from txndb.sim.canaries.checks import check_of
 from txndb.sim.options import SQL_WORKLOADS, WORKLOADS, WorldOptions
 from txndb.sim.run import Request, commit, run_options
-from txndb.sim.world import Report
 
 SEEDS_MAX: Final = 1_000
 
@@ -92,11 +91,6 @@ def hunt(canary: Canary, request: Request, seeds: Iterable[int], catches: int) -
         is_caught = not report.ok and canary.is_caught_by(check) and _passes(options, request.parts)
         found += is_caught
         yield SeedResult(seed, check if is_caught else "", report.violation)
-
-
-def catcher(request: Request, report: Report) -> str:
-    """Return a short name for the check that failed in a run: a kind of invariant, or the workload's checker."""
-    return check_of(report.violation, request.options(report.seed).workload)
 
 
 def judge(canary: Canary, looks: Iterable[SeedResult]) -> CanaryResult:

@@ -182,9 +182,6 @@ class CrashEngine:
             self._store.after_next_sync = None
             then()
 
-    def checkpoint(self, path: str) -> None:
-        self._engine.checkpoint(path)
-
     def flush_memtables(self) -> None:
         self.sync()
         self._unflushed = []

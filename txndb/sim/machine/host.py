@@ -232,7 +232,6 @@ class SimEnvironment:
         self.log_disk: Disk = host.disk
         self.page_cache_bytes = PAGE_CACHE_BYTES_MIN
         self.rand: Rand = SimRand(derive(shared.seed, "node", host.machine, boot))
-        self.clock_error_bound_us = shared.clock.error_bound_us
 
     def open_engine(self) -> VersionedEngine:
         return VersionedEngine(self.host.store.open(self.host.shared.engine_flush_bytes))

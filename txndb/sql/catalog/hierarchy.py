@@ -122,7 +122,6 @@ class Sizes(NamedTuple):
     statistics: list[TableStatistics]
     rows: dict[int, float]
     """The estimated rows by table id, largest first."""
-    total_rows: float
 
 
 class Hierarchy:
@@ -192,7 +191,7 @@ class Hierarchy:
             if self._sizes is None or not all(map(is_, statistics, self._sizes.statistics)):
                 pairs = zip(self.stored_ids, [one.rows for one in statistics], strict=True)
                 rows = dict(sorted(pairs, key=lambda pair: -pair[1]))
-                self._sizes = Sizes(statistics, rows, sum(rows.values()))
+                self._sizes = Sizes(statistics, rows)
             self._sizes_generation = source, source.generation
         return self._sizes
 

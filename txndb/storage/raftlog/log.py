@@ -7,8 +7,8 @@ defines the file format, and `recovery` opens a log. docs/architecture/storage.m
     worker                              pending.run(): write, fdatasync, sync the directory, unlink
 
 Only one flush is in flight at a time, so each flush's header can *attest* (record) that all earlier flushes are synced.
-Recovery uses that to tell corruption from a torn write (P6). `barrier()` returns a flush number, and all records queued
-before that call are durable once `durable` reaches the number (P1).
+Recovery uses that to tell corruption from a torn write (P6). A record is durable once the flush that took it from the
+queue has ended, which `durable` counts (P1).
 
 A segment is created only after the previous one is synced. It uses a single file descriptor, and is never appended to
 after a restart. Deleting a segment requires three things (P2). No replica may still need its entries. Its other records
@@ -353,10 +353,6 @@ class RaftLog:
     def has_queued(self) -> bool:
         """Whether something waits for the next flush."""
         return bool(self._queue.count or self._queue.dirty or self._is_drop_requested)
-
-    def barrier(self) -> int:
-        """Return the number of the flush that makes all records queued so far durable. Compare it with `durable`."""
-        return self.durable + (self._in_flight is not None) + self.has_queued()
 
     def needs_attest(self) -> bool:
         """Return whether the log is idle, and no later flush header records that its last records were synced.
