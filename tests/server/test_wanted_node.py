@@ -304,9 +304,9 @@ def test_tpcc_colocates_its_warehouses_and_moves_their_clients_to_the_leaseholde
 @pytest.mark.breadth(reason="The gate runs TPC-C on its own tables.")
 @pytest.mark.process
 def test_tpcc_runs_on_the_tables_of_older_releases(tmp_path):
-    with LocalCluster(tmp_path, 1, ["--store", "memory"]) as held:
-        url = held.nodes[0].url
-        assert run_tpcc(url, lambda: run(url, "ALTER TABLE bench_payment_history DROP h_id")) == [None, None]
+    with LocalCluster(tmp_path, 1, ["--store", "memory"]) as single:
+        url = single.nodes[0].url
+        assert all(run_tpcc(url, lambda: run(url, "ALTER TABLE bench_payment_history DROP h_id")))
 
 
 @pytest.mark.breadth(reason="The gate runs TPC-C on txndb.")

@@ -128,13 +128,12 @@ def _cases(path: Path) -> Iterator[object]:
         marks = [pytest.mark.slow]
         if any(statement.known == "differs" for statement in statements):
             marks.append(pytest.mark.golden)
-        if not _gate_runs_all_modes(name, statements, mode):
-            marks.append(OTHER_MODES)
-        yield case(wire.MODES, "", id=title, marks=marks)
+        is_in_gate = _gate_runs_all_modes(name, statements, mode)
+        yield case(wire.MODES, "", id=title, marks=marks if is_in_gate else [*marks, OTHER_MODES])
         if path.stem in FILES_WITH_STATEMENTS_BY_KEY:
             title += " without shortcuts"
             yield case((mode,), WITHOUT_SHORTCUTS, id=f"{title}-{mode}", marks=pytest.mark.slow)
-            yield case(wire.MODES, WITHOUT_SHORTCUTS, id=title, marks=[pytest.mark.slow, OTHER_MODES])
+            yield case(wire.MODES, WITHOUT_SHORTCUTS, id=title, marks=[*marks, OTHER_MODES])
 
 
 @pytest.mark.process
