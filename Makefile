@@ -1,6 +1,6 @@
 # Two commands do everything on a machine that has Python >= 3.11 and make:
 #   make demo    a three-node cluster that loses its leader under load
-#   make test    the quick tests, which take two to five minutes on two cores
+#   make test    the quick tests, which take under three minutes on two idle cores
 SHELL := /bin/bash
 # The system's Python is preferred if it can serve. Distributions build it with profile-guided optimization, and it then
 # runs txndb faster than a default build from source, such as pyenv's.

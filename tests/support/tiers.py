@@ -33,7 +33,7 @@ from tests.support import breadth, durations
 from tests.support.durations import FIXTURES, Costs, Key
 
 CUTOFFS_FILE = Path("tests/cutoffs.json")
-QUICK_BUDGET_MS = 225_000
+QUICK_BUDGET_MS = 190_000
 GATE_BUDGET_MS = 2_000_000
 """This includes the quick tests."""
 BREADTH_FUNCTION_MS_MIN = 1_000
