@@ -18,6 +18,7 @@ from txndb.encoding.locations import IndexLocation
 from txndb.memory.budget import MemoryKind
 from txndb.ranges import api
 from txndb.ranges.command import ChecksumCommand, ClearCommand
+from txndb.ranges.leaseholder.core import Leaseholder
 from txndb.ranges.leaseholder.ingest_gate import pending_bytes_max
 from txndb.sim.machine.engine import CrashEngine
 from txndb.sim.machine.iosim import SimPool
@@ -250,6 +251,22 @@ def test_follower_that_takes_the_lease_serves_only_once_it_has_stored_a_finished
     world.run(sender.send(SPAN[0], api.TransferLease(key=SPAN[0], target=2), sender.deadline_us()))
     world.until(lambda: world.node(2).store.slots[TABLES_RANGE].replica.is_serving, step_s=0.01)
     assert stored(world.node(2)) == list(map(row, FEW))
+
+
+def test_leader_that_does_not_serve_yet_stores_its_ingests_without_a_proposal(monkeypatch):
+    """It may have to send a snapshot, which waits for them."""
+    world = PlaceWorld(rebalance=False)
+    ingest(world, FEW)
+    monkeypatch.setattr(Leaseholder, "_serving_delay_us", lambda holder: 1_000_000)
+    sender, store = world.node(1).sender, world.node(2).store
+    replica = store.slots[TABLES_RANGE].replica
+    world.start(sender.send(SPAN[0], api.TransferLease(key=SPAN[0], target=2), sender.deadline_us()))
+    world.until(lambda: replica.leaseholder is not None, step_s=0.01)
+    last_index = replica.raft.last_index
+    assert pending_bytes(world.node(2))
+    world.run(store.wait_for_ingests(replica, *SPAN))
+    assert stored(world.node(2)) == list(map(row, FEW))
+    assert not replica.is_serving and replica.raft.last_index == last_index
 
 
 def test_split_divides_pending_ingests_without_delaying_other_writes(monkeypatch):

@@ -49,14 +49,17 @@ class IngestGate:
         is_small = sum(queue.size_bytes for queue in queues) <= version_files.FILE_BYTES_MIN // 32
         return is_small or self.is_stored(start, end)
 
-    def is_stored(self, start: bytes, end: bytes) -> bool:
-        """Return whether this replica has stored all ingests in a span. If not, ask all replicas to do so."""
+    def is_stored(self, start: bytes, end: bytes, *, may_propose: bool = True) -> bool:
+        """Return whether this replica has stored all ingests in a span. If not, ask all replicas to do so.
+
+        Without `may_propose`, only this one is asked.
+        """
         pending = self._state.pending_ingests
         queues = pending.overlapping(start, end)
         if not queues:
             return True
         self._closed_until_us = self._time.monotonic_us() + CLOSED_US
-        if not all(queue.is_hurried for queue in queues):
+        if may_propose and not all(queue.is_hurried for queue in queues):
             generation = self._state.descriptor.generation
             hint = FinishIngestCommand(self._proposals.term, generation, start, end, waits=False)
             with suppress(UnavailableError):  # The followers then begin only at the command that waits.

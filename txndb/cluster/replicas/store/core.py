@@ -269,7 +269,10 @@ class Store:
 
     async def wait_for_ingests(self, replica: Replica, start: bytes, end: bytes) -> None:
         """Wait until a replica has stored its pending ingests in a span (Z8), or no longer leads."""
-        while replica.leaseholder is not None and not replica.leaseholder.ingest_gate.is_stored(start, end):
+        while (holder := replica.leaseholder) is not None:
+            # A leader proposes nothing before it serves (L1), but may have to send a snapshot to get there.
+            if holder.ingest_gate.is_stored(start, end, may_propose=holder.serving):
+                return
             self.process_outputs(replica)
             await asyncio.sleep(POLL_US / 1e6)
 
