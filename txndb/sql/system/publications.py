@@ -60,7 +60,7 @@ def pg_publication_rel(view: View, publication: PublicationDesc) -> Iterator[Row
             "prpubid": publication.id,
             "prrelid": member.table_id,
             "prqual": _filter_handle(publication, member),
-            "prattrs": _column_numbers(member),
+            "prattrs": [position + 1 for position in member.columns] or None,
         }
 
 
@@ -87,10 +87,6 @@ def _published_tables(
             continue
         if published_as(catalog, publication, table) is table and may_be_member(catalog, table):
             yield table, restriction_of(publication, table) or _UNRESTRICTED
-
-
-def _column_numbers(member: PublishedTable) -> list[int] | None:
-    return [position + 1 for position in member.columns] or None
 
 
 def _filter_handle(publication: PublicationDesc, member: PublishedTable) -> str | None:
