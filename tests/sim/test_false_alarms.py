@@ -45,6 +45,33 @@ def test_injected_queue_limit_does_not_apply_to_the_final_checks():
     assert limits[0] > 2
 
 
+def test_injected_delay_of_ingests_does_not_apply_to_the_final_checks():
+    """With the small files of the same run, the delays would let a range store about a kilobyte a second."""
+    world = World(
+        Scene("bank", seconds=0.2, stresses=("slow_ingests", "pieces", "small")).options(1), node_parts()
+    )
+    read_all = world.workload.read_all
+    took_us = []
+
+    async def build_index(client):
+        await read_all(client)
+        await client.single(
+            "CREATE TABLE wide AS SELECT n, repeat('x', 200) || n AS s FROM generate_series(1, 60) n"
+        )
+        began_us = world.loop.now_us
+        await client.single("CREATE INDEX ON wide (s)")
+        took_us.append(world.loop.now_us - began_us)
+
+    world.workload.read_all = build_index
+    assert world.run().ok
+    assert took_us[0] < 1_500_000
+
+
+def test_application_does_not_meet_the_operator_that_wounds_after_milliseconds():
+    assert "reference" in draw_options(1, workload="bank", sql=True, colocates=True).database_kinds
+    assert "reference" not in draw_options(1, workload="application", sql=True, colocates=True).database_kinds
+
+
 def test_final_check_may_take_longer_than_the_run_keeps_versions():
     world = World(Scene("bank", seconds=0.3).options(1), node_parts())
 

@@ -679,7 +679,7 @@ def _suit_application(options: WorldOptions, rng: Random, request: Request) -> W
         client_timeout_us=50_000_000,
         client=replace(options.client, dawdle_max_us=ClientOptions().dawdle_max_us),
         fault_kinds=tuple(kind for kind in options.fault_kinds if kind != CLOCK_BEYOND),
-        database_kinds=tuple(kind for kind in options.database_kinds if kind != COLOCATE),
+        database_kinds=tuple(kind for kind in options.database_kinds if kind not in (COLOCATE, REFERENCE)),
         postgres18=rng.random() < 0.5 and options.first_version == BINARY_VERSION,
         outcome_ttl_us=OUTCOME_TTL_US,
         # Two slow syncs can outlast the rest of a shorter lease.

@@ -70,7 +70,7 @@ def overloaded(seed: int, *, always: bool = False) -> tuple[Variant, ...]:
     length_max, delay_us_max = rng.choice(((1, 0), (1, 0), (2, 5_000)))
 
     def assign_tenant(context: SessionContext, catalog: Catalog) -> None:
-        if not cast(VirtualLoop, asyncio.get_running_loop()).limits_tenants:
+        if not cast(VirtualLoop, asyncio.get_running_loop()).is_stressed:
             tenants.assign_tenant(context, catalog)
             return
         share = shares[context.info.backend_pid % len(shares)]

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from txndb.cluster.catalogleases import users
 from txndb.cluster.columnar import copies, copy, stages, tasks
@@ -24,6 +24,7 @@ from txndb.primitives.ids import make_timestamp
 from txndb.ranges.leaseholder import locking_reads
 from txndb.sim.broken.variants import Variant
 from txndb.sim.lock_races import HASTY_DROPS, LATE_ANSWERS
+from txndb.sim.machine.loop import VirtualLoop
 from txndb.sim.overload import overloaded
 from txndb.sim.slowleases import SLOW_LEASES
 from txndb.sim.suspicion import SUSPICIOUS
@@ -131,7 +132,8 @@ _store_piece = ingest_writer.IngestWriter._store_piece
 
 async def _store_piece_late(writer: ingest_writer.IngestWriter, *arguments: Any) -> None:
     """Let ingests stay pending on some replicas while others go on, as if their files were large (rule Z8)."""
-    await asyncio.sleep((0, 0.02, 0.1, 1.5)[writer._env.rand.randrange(4)])
+    if cast(VirtualLoop, asyncio.get_running_loop()).is_stressed:
+        await asyncio.sleep((0, 0.02, 0.1, 1.5)[writer._env.rand.randrange(4)])
     await _store_piece(writer, *arguments)
 
 

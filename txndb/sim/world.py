@@ -403,7 +403,7 @@ class World:
     def _enter(self, phase: str) -> None:
         self.phase = phase
         self._progress_us = self.loop.now_us
-        self.loop.limits_tenants = phase not in ("verdict", "lasting")
+        self.loop.is_stressed = phase not in ("verdict", "lasting")
         self.trace.note(self.loop.now_us, f"phase {phase}")
 
     async def _until(
@@ -423,7 +423,7 @@ class World:
     # --- phases ---------------------------------------------------------------------------------------------------
 
     async def _boot(self) -> None:
-        self.loop.limits_tenants = False
+        self.loop.is_stressed = False
         for host in self.hosts:
             host.start()
             await self._until_ready(host)

@@ -236,8 +236,8 @@ class VirtualLoop(base_events.BaseEventLoop):
     def __init__(self) -> None:
         super().__init__()
         self.set_debug(False)
-        self.limits_tenants = True
-        """Whether a run with overload gives its sessions small queues and CPU limits now (`txndb.sim.overload`)."""
+        self.is_stressed = True
+        """Whether the stresses that take away throughput apply now: overload and slow ingests."""
         self.now_us = 0
         self.callbacks_run = 0
         self.callbacks_at_once_max = CALLBACKS_AT_ONCE_MAX
