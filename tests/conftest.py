@@ -20,6 +20,7 @@ pytest_plugins = [
     "tests.support.durations",
     "tests.support.frozen",
     "tests.support.postgres.plugin",
+    "tests.support.server.forking",
     "tests.support.sql.aging",
     "tests.support.sql.colocating",
     "tests.support.tiers",
