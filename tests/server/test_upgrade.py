@@ -3,6 +3,7 @@
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from functools import cache
 
 import pytest
 
@@ -40,9 +41,8 @@ def use_definitions(nodes):
 class Cluster:
     """Three nodes, each of which runs either an earlier release or this one."""
 
-    def __init__(self, directory, stack, version):
-        extract(RELEASES[version], directory, "txndb")
-        self.old = {"PYTHONPATH": str(directory), "PYTHONSAFEPATH": "1"}
+    def __init__(self, directory, stack, old):
+        self.old = old
         self.nodes = {}
         self._directory = directory
         self._stack = stack
@@ -77,6 +77,19 @@ class Cluster:
 
     def versions(self, *numbers):
         return {self.nodes[number].status()["cluster_version"] for number in numbers}
+
+
+@pytest.fixture(scope="module")
+def release(tmp_path_factory):
+    """A function that returns the environment of an earlier release, whose modules all its nodes compile only once."""
+
+    @cache
+    def environment(version):
+        directory = tmp_path_factory.mktemp(f"release{version}")
+        extract(RELEASES[version], directory, "txndb")
+        return {"PYTHONPATH": str(directory), "PYTHONSAFEPATH": "1", "PYTHONDONTWRITEBYTECODE": ""}
+
+    return environment
 
 
 @pytest.fixture
@@ -119,8 +132,8 @@ class Writer:
                 assert conn.execute("SELECT sum(k) FROM t WHERE v || 'x' <> 'c'").fetchall() == [(0,)]
 
 
-def test_rolling_upgrade_and_rollback_fail_no_client_of_another_node(tmp_path, stack):
-    cluster = Cluster(tmp_path, stack, PREVIOUS_VERSION)
+def test_rolling_upgrade_and_rollback_fail_no_client_of_another_node(tmp_path, stack, release):
+    cluster = Cluster(tmp_path, stack, release(PREVIOUS_VERSION))
     acknowledged = []
 
     def roll(numbers, *how):
@@ -158,8 +171,8 @@ def test_rolling_upgrade_and_rollback_fail_no_client_of_another_node(tmp_path, s
         reason="The gate upgrades from the oldest release, and from the previous one before it was finalized.",
     ),
 )
-def test_older_cluster_is_upgraded_as_a_whole_and_shuts_out_an_old_node(tmp_path, stack, version):
-    cluster = Cluster(tmp_path, stack, version)
+def test_older_cluster_is_upgraded_as_a_whole_and_shuts_out_an_old_node(tmp_path, stack, release, version):
+    cluster = Cluster(tmp_path, stack, release(version))
     held = ("--hold-version", str(version - 1)) if version == PREVIOUS_VERSION else ()
     cluster.found(*held)
     cluster.query(1, "INSERT INTO t VALUES (1, 'a'), (-1, 'b')", *([DEFINITIONS] if version >= 3 else []))
