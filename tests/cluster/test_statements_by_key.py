@@ -206,7 +206,13 @@ def replies_under_snapshot_isolation(seed, layout, gateway, setting):
 
 
 @pytest.mark.each_value_in_gate
-@pytest.mark.parametrize("gateway", [LEASEHOLDER, OTHER_NODE], ids=["local", "remote"])
+@pytest.mark.parametrize(
+    "gateway",
+    only_in_gate(
+        [OTHER_NODE], [LEASEHOLDER, OTHER_NODE], reason="The gate compares both gateways at SERIALIZABLE."
+    ),
+    ids=["local", "remote"],
+)
 @pytest.mark.parametrize(
     "layout", only_in_gate(["split"], LAYOUTS, reason="The gate compares the other layouts at SERIALIZABLE.")
 )

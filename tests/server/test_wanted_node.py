@@ -10,6 +10,7 @@ import psycopg
 import pytest
 
 import txndb
+from tests.support.breadth import only_in_gate
 from tests.support.waiting import wait_until
 from txndb import aio
 from txndb.client import routing
@@ -156,7 +157,9 @@ def test_an_sql_address_that_no_client_can_reach_is_refused(text):
 
 
 @pytest.mark.process
-@pytest.mark.parametrize("has_tls", [False, True])
+@pytest.mark.parametrize(
+    "has_tls", only_in_gate([True], [False, True], reason="The gate makes the same checks over TLS.")
+)
 def test_the_supervisor_passes_a_connection_to_the_node_that_it_names(tmp_path, has_tls):
     keyring = Keyring(tmp_path / "certs") if has_tls else None
     machine = LocalNode(1, tmp_path, ["--processes", "2"], keyring=keyring)

@@ -11,6 +11,7 @@ from random import Random
 import msgspec
 import pytest
 
+from tests.support.breadth import first_seeds_in_gate
 from tests.support.sql.harness import Database, rows, run_async
 from txndb.errors import InFailedTransactionError, QueryCanceledError, SqlError
 from txndb.sim.messages import ExtendedSession
@@ -33,7 +34,7 @@ async def _two_sessions() -> tuple[Session, Session]:
     return session, await database.session()
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", first_seeds_in_gate(8, SEEDS))
 def test_statements_between_begin_and_commit_form_one_transaction(seed: int) -> None:
     async def run() -> None:
         session, other = await _two_sessions()
@@ -74,7 +75,7 @@ def test_slow_reader_fetches_a_consistent_result_in_parts() -> None:
     )
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", first_seeds_in_gate(8, SEEDS))
 def test_no_statement_runs_after_the_client_disconnects(seed: int) -> None:
     async def run() -> None:
         session, other = await _two_sessions()
@@ -90,7 +91,7 @@ def test_no_statement_runs_after_the_client_disconnects(seed: int) -> None:
 
 
 @pytest.mark.each_value_in_gate
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", first_seeds_in_gate(8, SEEDS))
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
 def test_failed_transaction_rejects_statements_until_it_ends(seed: int, end: str) -> None:
     async def run() -> None:

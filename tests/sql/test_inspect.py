@@ -68,6 +68,7 @@ class Store:
         await self.write((self.codec.key_of(row), self.codec.encode(row)))
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("place", ["pg_default", "g", "txndb_reference"])
 @pytest.mark.parametrize("index", INDEXES)
 def test_missing_and_dangling_entries_are_found_and_the_remedy_removes_them(index, place):

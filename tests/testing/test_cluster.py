@@ -52,6 +52,7 @@ def test_transaction_is_retried_after_a_serialization_failure_injected_at_any_st
     assert f"40001 for the next 2 transaction blocks, at statement {at}" in cluster.story[-1]
 
 
+@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("at", [1, 2, 3])
 @pytest.mark.parametrize("prepare", [None, 0])
 def test_psycopg_receives_an_injected_serialization_failure(

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from tests.support.breadth import only_in_gate
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.frozen import old_database, starting_as
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
@@ -434,7 +435,12 @@ def test_table_that_is_restored_from_before_the_correction_is_corrected_again():
     run_async(scenario())
 
 
-@pytest.mark.parametrize("delay_us", [0, 5_000, 20_000])
+@pytest.mark.parametrize(
+    "delay_us",
+    only_in_gate(
+        [5_000], [0, 5_000, 20_000], reason="The gate cuts the power at the middle one of these times."
+    ),
+)
 def test_correction_beside_writers_survives_a_power_loss(monkeypatch, delay_us):
     with starting_as(22, POWERS):
         world = LeaseWorld(binary_version=PREVIOUS_VERSION)

@@ -8,6 +8,7 @@ from unittest import mock
 import msgspec
 import pytest
 
+from tests.support.breadth import only_in_gate
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.frozen import frozen_rows, old_database, starting_as
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
@@ -165,7 +166,12 @@ def test_function_with_an_invalid_setting_still_runs():
     run_async(run())
 
 
-@pytest.mark.parametrize("delay_us", [0, 2_000, 7_000])
+@pytest.mark.parametrize(
+    "delay_us",
+    only_in_gate(
+        [2_000], [0, 2_000, 7_000], reason="The gate cuts the power at the middle one of these times."
+    ),
+)
 def test_power_loss_during_the_conversion_preserves_views_and_indexes(monkeypatch, delay_us):
     script = """CREATE EXTENSION citext; CREATE TABLE t (k serial PRIMARY KEY, v citext CHECK (v <> ''));
         CREATE UNIQUE INDEX ON t (length(v)) WHERE k > 0; CREATE VIEW v AS SELECT k FROM t WHERE v = 'ONE';

@@ -24,13 +24,19 @@ def txndb_url(tmp_path: Path) -> Iterator[str]:
 
 
 @pytest.mark.process
-def test_dump_round_trips_between_txndb_and_postgres(postgres_url: str, txndb_url: str) -> None:
+@pytest.mark.parametrize(
+    "rounds",
+    only_in_gate(
+        [1], [1, 2], reason="The gate makes one round, and restores the custom format with --clean."
+    ),
+)
+def test_dump_round_trips_between_txndb_and_postgres(postgres_url: str, txndb_url: str, rounds: int) -> None:
     first = restored(txndb_url, "first", SCRIPTS[REFERENCE_VERSION])
     expected = rows(first)
-    model = definitions(restored(postgres_url, "dump_model", SCRIPTS[REFERENCE_VERSION]))
+    model = definitions(restored(postgres_url, f"dump_model_{rounds}", SCRIPTS[REFERENCE_VERSION]))
     here = first
-    for form in ("plain", "custom"):  # The second round dumps the database that the first round restored.
-        there = restored(postgres_url, f"dump_{form}", run("pg_dump", here, f"--format={form}"))
+    for form in ("plain", "custom")[:rounds]:  # The second round dumps what the first one restored.
+        there = restored(postgres_url, f"dump_{form}_{rounds}", run("pg_dump", here, f"--format={form}"))
         assert definitions(there) == model
         assert rows(there) == expected
         here = restored(txndb_url, form, run("pg_dump", there, f"--format={form}"))
@@ -180,9 +186,12 @@ def test_xml_and_crosstab_round_trip(postgres_url: str, txndb_url: str) -> None:
 @pytest.mark.parametrize(
     "version", only_in_gate([15], [15, 16, 17], reason="The gate loads the oldest dump.")
 )
-def test_dump_of_an_older_postgres_restores(start_model, txndb_url: str, version: int) -> None:
+@pytest.mark.parametrize(
+    "form", only_in_gate(["plain"], ["plain", "custom"], reason="The gate loads the same dump as a script.")
+)
+def test_dump_of_an_older_postgres_restores(start_model, txndb_url: str, version: int, form: str) -> None:
     client = Client(version)
-    source = client.restored(start_model(version), "dump_older", b"")
+    source = client.restored(start_model(version), f"dump_older_{form}", b"")
     client.outputs(
         "psql", source, "-X", given=SCRIPT
     )  # A server that was built without ICU refuses a few objects.
@@ -190,9 +199,7 @@ def test_dump_of_an_older_postgres_restores(start_model, txndb_url: str, version
         "psql", txndb_url, "-X", given=client.run("pg_dumpall", source, "--roles-only")
     )
     assert all("already exists" in line for line in messages.splitlines())
-    expected = rows(client.restored(source, "dump_older_copy", client.run("pg_dump", source)))
-    for form in ("plain", "custom"):
-        assert (
-            rows(client.restored(txndb_url, form, client.run("pg_dump", source, f"--format={form}")))
-            == expected
-        )
+    expected = rows(client.restored(source, f"dump_older_{form}_copy", client.run("pg_dump", source)))
+    assert (
+        rows(client.restored(txndb_url, form, client.run("pg_dump", source, f"--format={form}"))) == expected
+    )

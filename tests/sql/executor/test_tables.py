@@ -79,7 +79,7 @@ LATER_CHANGES = (
 )
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(2, range(16)))
+@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(16)))
 def test_indexes_stay_consistent_under_random_writes_and_ddl(seed: int) -> None:
     async def run() -> None:
         db = Database()
