@@ -2,6 +2,7 @@
 
 import os
 import signal
+import sys
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,7 @@ from tests.support.server.forking import ForkedNode
 from txndb.errors import StoreError
 from txndb.tools.localcluster import LocalCluster
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.skipif(sys.platform != "linux", reason="forking needs Linux")]
 
 
 def test_forked_node_is_a_child_with_its_own_group_log_and_exit_code(tmp_path):

@@ -69,6 +69,8 @@ class Template:
             )
         self._running.enter_context(process)
         self._running.enter_context(self._channel)
+        # A fork of this process may still hold the socket, so closing it would not end the template.
+        self._running.callback(self._channel.shutdown, socket.SHUT_WR)
 
     def fork(self, arguments: list[str], streams: list[int]) -> int:
         """Start a node as a child of this process, and return its id."""
