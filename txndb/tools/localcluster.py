@@ -194,11 +194,11 @@ class LocalNode:
 def free_port() -> int:
     """Return a port that was free a moment ago. It is below the ephemeral range, so no outgoing connection takes it
     before its node starts or while the node is down."""
-    for port in random.SystemRandom().sample(_PORTS, len(_PORTS)):
+    for port in random.SystemRandom().sample(_PORTS, 200):
         with socket.socket() as sock, contextlib.suppress(OSError):
             sock.bind((HOST, port))
             return port
-    raise StoreError(f"no port from {_PORTS[0]} to {_PORTS[-1]} is free")
+    raise StoreError(f"found no free port from {_PORTS[0]} to {_PORTS[-1]}")
 
 
 def wait_replicated(nodes: Sequence[LocalNode], timeout_s: float = START_TIMEOUT_S) -> None:
