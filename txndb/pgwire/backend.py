@@ -243,6 +243,8 @@ SAFE_TO_RESEND: Final = "CloseStatelessSession"
 """The routine name in a FATAL error which promises that nothing has run since the last ReadyForQuery, and that the
 session had no transaction or other state. The client may send its request again on a new connection (rule Y9).
 """
+NOT_RUN: Final = "CloseIdleSession"
+"""The routine name in a FATAL error which promises only that nothing has run since the last ReadyForQuery."""
 HANDED_OVER: Final = "txndb.handed_over"
 """The name of a ParameterStatus that an embedded node sends in place of DataRows, after passing the rows in memory."""
 

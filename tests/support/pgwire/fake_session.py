@@ -125,6 +125,10 @@ class FakeSession:
     def attach(self, connection, on_end, send_notice, on_deallocate) -> None:
         self.client = connection.client
 
+    def describe_state(self) -> str:
+        """Report no state, so that the driver fails over between servers that share no tables."""
+        return ""
+
     def forget_closed_portals(self, portals) -> None:
         """Do nothing, because only messages close this session's portals."""
 

@@ -78,6 +78,7 @@ from txndb.sql.session.session import Session
 from txndb.sql.session.shortcuts import pipelines
 from txndb.sql.session.shortcuts.pending import Pending
 from txndb.sql.session.shortcuts.routing import Route
+from txndb.text.session_state import STATE_PARAMETER
 
 OUT_PIECES_FLUSH: Final = 256
 ROWS_PER_CHUNK: Final = 256
@@ -124,6 +125,8 @@ class PgConnection:
         self._recent_statements = RecentStatements()
         self._portals: dict[str, tuple[Statement, tuple[int, ...]]] = {}
         self._reported: dict[str, str] = {}
+        self._reported_state: str | None = None
+        """The session's state as the client knows it, or None if the client has not asked for reports."""
         self._termination: TxndbError | None = None
         self._is_walsender = False
         self._fast_path: FastPath | None = None
@@ -211,7 +214,10 @@ class PgConnection:
         self.process_id, self.secret = place
         return place
 
-    def adopt(self, session: Session, endpoints: Connection, *, is_walsender: bool) -> None:
+    def adopt(
+        self, session: Session, endpoints: Connection, *, is_walsender: bool, reports_state: bool
+    ) -> None:
+        self._reported_state = "" if reports_state else None
         self._session = session
         self._is_walsender = is_walsender
         session.process_id = self.process_id
@@ -272,11 +278,11 @@ class PgConnection:
                 asyncio.get_running_loop().call_soon(self.stream.wake)
         if self._close_requested:
             if self._termination is not None:
-                self._end_with(self._termination)
+                self._end_with(self._termination, routine="" if self._request_pending else backend.NOT_RUN)
             may_resend = session is not None and not (self._is_walsender or session.has_state)
             self._end_with(
                 ShutdownError("terminating connection due to administrator command"),
-                routine=backend.SAFE_TO_RESEND if may_resend else "",
+                routine=backend.SAFE_TO_RESEND if may_resend else backend.NOT_RUN,
             )
 
     # The connection's task.
@@ -310,7 +316,7 @@ class PgConnection:
         try:
             self.stream.queue.appendleft(await self.stream.next_within(bound))
         except SessionTimeoutError as error:
-            self._end_with(error)
+            self._end_with(error, routine="" if self._request_pending else backend.NOT_RUN)
 
     def _end_with(self, error: TxndbError, *, routine: str = "") -> NoReturn:
         """Send a FATAL error and end the connection."""
@@ -664,6 +670,9 @@ class PgConnection:
             self._send_notices()
         if session.parameters != self._reported:
             self._report_parameters()
+        if self._reported_state is not None and (state := session.describe_state()) != self._reported_state:
+            self._reported_state = state
+            self._out.append(backend.parameter_status(STATE_PARAMETER, state))
         status = session.status
         if self._portals and status == "I":
             self._portals.clear()

@@ -30,6 +30,7 @@ from txndb.server.pg.startup import (
 from txndb.server.pg.stream import PgStream
 from txndb.sql.catalog.activity import Connection
 from txndb.sql.session.session import Session
+from txndb.text.session_state import REPORT_OPTION, STATE_PARAMETER
 
 QUORUM_CHECK_S: Final = 5.0
 """How often a pending login checks whether the cluster has lost its quorum, in which case it fails with an error that
@@ -56,7 +57,9 @@ class NewConnection(Protocol):
     def register(self, protocol_minor: int) -> tuple[int, int]:
         """Count the connection toward the server's limit, and return its process id and cancel key. Raises 53300."""
 
-    def adopt(self, session: Session, endpoints: Connection, *, is_walsender: bool) -> None:
+    def adopt(
+        self, session: Session, endpoints: Connection, *, is_walsender: bool, reports_state: bool
+    ) -> None:
         """Take over the new session."""
 
 
@@ -129,8 +132,12 @@ class Greeter:
             process_id, secret = connection.register(protocol_minor)
             opening = self._server.new_session(user, database, options)
             session = await opening if inspect.isawaitable(opening) else opening
-            connection.adopt(session, self._handshake.connection(), is_walsender=is_walsender)
-            self._greet(session, greeting(user, dict(session.parameters), process_id, secret) + warning)
+            reports_state = REPORT_OPTION in message.parameters and not is_walsender
+            connection.adopt(
+                session, self._handshake.connection(), is_walsender=is_walsender, reports_state=reports_state
+            )
+            reported = session.parameters | ({STATE_PARAMETER: ""} if reports_state else {})
+            self._greet(session, greeting(user, reported, process_id, secret) + warning)
 
     def _answer_ping(self, subject: str) -> TxndbError | None:
         """Return why this node cannot serve the session that a ping asks about, or None."""

@@ -14,6 +14,7 @@ from txndb.pgwire.options import PROTOCOL_OPTION_PREFIX, ignored_options, startu
 from txndb.sql.replication.commands import physical_replication_error
 from txndb.sql.replication.plugin import Options
 from txndb.sql.session.api import Notice
+from txndb.text.session_state import REPORT_OPTION
 
 DEFAULT_DATABASE: Final = "defaultdb"
 
@@ -58,7 +59,9 @@ def too_many_clients() -> TxndbError:
 
 def session_options(parameters: dict[str, str]) -> tuple[str, dict[str, str], list[str]]:
     """Return a start-up packet's database, its session settings, and its unrecognized protocol options."""
-    unknown = [name for name in parameters if name.startswith(PROTOCOL_OPTION_PREFIX)]
+    unknown = [
+        name for name in parameters if name.startswith(PROTOCOL_OPTION_PREFIX) and name != REPORT_OPTION
+    ]
     return parameters.get("database") or DEFAULT_DATABASE, startup_settings(parameters), unknown
 
 

@@ -254,6 +254,11 @@ class PendingNotifies:
     def __len__(self) -> int:
         return len(self._actions)
 
+    @property
+    def changes_channels(self) -> bool:
+        """Whether a LISTEN or an UNLISTEN is pending."""
+        return len(self._actions) > len(self._queued_notifies)
+
     def add(self, action: PendingAction) -> None:
         """Queue an action, unless it is a duplicate notification. Raises 53200."""
         if len(self._actions) >= PENDING_ACTIONS_MAX:

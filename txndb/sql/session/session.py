@@ -39,7 +39,7 @@ from txndb.sql.parse.ast.routines import CallProcedure
 from txndb.sql.replication.slots import drop_temporary_slots
 from txndb.sql.session.api import ColumnInfo, Notice, Result
 from txndb.sql.session.blocks.block import Block
-from txndb.sql.session.configuration.settings import MESSAGE_LEVELS
+from txndb.sql.session.configuration.settings import MESSAGE_LEVELS, SETTINGS, StoredValue
 from txndb.sql.session.configuration.timeouts import Bound
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.ending import end_statement
@@ -71,6 +71,7 @@ from txndb.sql.session.statement_kinds import PLANNED, opens_no_implicit_block
 from txndb.sql.session.temporary import TemporaryTables
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.types.core import UNKNOWN, USER_TYPES, type_by_oid
+from txndb.text.session_state import LASTING, MODE_SETTINGS, UNCOMMITTED
 
 ABORTED: Final = "current transaction is aborted, commands ignored until end of transaction block"
 
@@ -116,6 +117,7 @@ class Session:
         self.starter = Starter(self.planner, self.transactions, self.guard)
         self.env = context.env
         """The context for parsing and formatting values, such as the time zone and object names."""
+        self._unseeded_random = context.env.random
         self.parameters = context.parameters
         """The parameters that are reported to the client, by display name."""
         self.inbox = context.inbox
@@ -148,20 +150,51 @@ class Session:
 
     @property
     def has_state(self) -> bool:
-        """Whether the session has something that a new session with the same login would lack.
+        """Whether the session has a transaction, a lock, or anything else that `describe_state` finds."""
+        return self.in_transaction or self.transactions.holds_locks() or bool(self.describe_state())
+
+    def describe_state(self) -> str:
+        """Describe what a new session with the same login would lack, in the form of `text.session_state`.
 
         Statements that a Parse message has prepared do not count, because a driver prepares them again. Nor do the
         values for `currval`, which nearly every session has, and whose absence is reported by an error.
         """
-        return bool(
-            self.in_transaction
-            or self.transactions.holds_locks()
-            or self.context.settings.values
-            or self.prepared.by_statement
-            or self.queries.cursors
+        context = self.context
+        cursors = self.queries.cursors
+        if (
+            self.prepared.by_statement
             or self.inbox.channels
-            or self.temporary.has_objects
+            or context.info.slots
+            or self.env.random is not self._unseeded_random
+            or (context.info.temporary and self.temporary.has_objects)
+            or (context.locks.advisory_lease is not None and context.locks.holds_session_locks)
+            or (cursors and any(cursor.persisted for cursor in cursors.values()))
+        ):
+            return LASTING
+        block = self.transactions.current
+        committed = (
+            context.settings.values if block is None or block.start_settings is None else block.start_settings
         )
+        parts = []
+        for name, value in committed.items():
+            if name not in MODE_SETTINGS:
+                return LASTING
+            if value != context.settings.defaults.get(name, SETTINGS[name].default):
+                parts.append(f"{name}={value}")
+        if block is not None and (
+            context.info.temporary
+            or (context.settings.values != committed and self._settings_after_commit() != committed)
+            or (block.pending_notifies is not None and block.pending_notifies.changes_channels)
+            or (cursors and any(cursor.hold for cursor in cursors.values()))
+        ):
+            parts.append(UNCOMMITTED)
+        return ",".join(parts) if parts else ""
+
+    def _settings_after_commit(self) -> dict[str, StoredValue]:
+        settings = self.context.settings
+        return {
+            name: value for name, value in (settings.values | settings.replaced).items() if value is not None
+        }
 
     @property
     def settings_version(self) -> int:

@@ -88,6 +88,11 @@ class AdvisoryLocks:
     def holds_any(self) -> bool:
         return bool(self._acquisition_numbers)
 
+    @property
+    def holds_session_locks(self) -> bool:
+        """Whether the session has a lock that outlasts its transaction."""
+        return bool(self._session_locks)
+
     def fail_wait(self, error: TxndbError) -> None:
         """Make the function that waits for a lock raise `error`, which PL/pgSQL may catch."""
         assert self._waiter is not None
