@@ -91,7 +91,7 @@ async def test_cancelling_a_task_cancels_its_statement_and_keeps_the_connection_
             assert len(server.sessions) == 1
 
 
-@pytest.mark.parametrize(("how", "sqlstate"), [("cancel", "57014"), ("close", "08006")])
+@pytest.mark.parametrize(("how", "sqlstate"), [("cancel", "57014"), ("close", "08007")])
 @async_test
 async def test_cancel_or_close_from_another_task_interrupts_a_statement(how: str, sqlstate: str) -> None:
     with serving() as server:

@@ -13,6 +13,7 @@ import pytest
 import txndb
 from tests.support.client.fixtures import Connect
 from txndb import aio
+from txndb.sqlalchemy.connections import new_streaming_cursor
 
 CREATE = "CREATE TEMP TABLE notes (id INT PRIMARY KEY, body TEXT)"
 COUNT = "SELECT count(*) FROM notes"
@@ -169,3 +170,11 @@ def test_asyncio_driver_copies_and_streams() -> None:
             assert await (await connection.execute("TABLE pg_cursors")).fetchall() == []
 
     asyncio.run(main())
+
+
+def test_fetchmany_with_a_negative_size_returns_all_remaining_rows(embedded):
+    with embedded() as connection:
+        for cursor in (connection.cursor(), connection.cursor("named"), new_streaming_cursor(connection)):
+            cursor.execute("SELECT generate_series(1, 4)")
+            assert cursor.fetchone() == (1,)
+            assert cursor.fetchmany(-1) == [(2,), (3,), (4,)]

@@ -12,7 +12,7 @@ import pytest
 import txndb.client as driver
 from tests.support.client.failover import kill, kill_when_hanging, url_of
 from tests.support.pgwire.serving import Serving, serving
-from txndb.client.protocol_session import _has_commit
+from txndb.client.effects import may_commit
 from txndb.errors import RetryError
 from txndb.testing.cluster import free_port
 
@@ -261,7 +261,7 @@ def test_disconnect_during_a_commit_sent_as_sql_text_reports_an_unknown_outcome(
     ],
 )
 def test_driver_detects_commit_statements_in_sql_text(sql: str, commits: bool) -> None:
-    assert _has_commit(sql) == commits
+    assert may_commit(sql, in_transaction=True) == commits
 
 
 def test_run_transaction_retries_a_conflict_even_if_the_server_dies_before_rollback(

@@ -131,12 +131,39 @@ def test_psycopgs_ways_to_reset_the_level_keep_transactions_atomic(conn):
     assert not conn.autocommit
 
 
-def test_program_that_means_the_opposite_by_none_is_warned(conn):
+@pytest.mark.parametrize(
+    "write",
+    [
+        pytest.param(lambda conn: insert(conn, 1), id="insert"),
+        pytest.param(
+            lambda conn: conn.execute("WITH w AS (INSERT INTO notes VALUES (1)) SELECT"), id="query"
+        ),
+        pytest.param(lambda conn: conn.executemany("INSERT INTO notes VALUES (%s)", [(1,)]), id="many"),
+        pytest.param(lambda conn: conn.copy_in("COPY notes FROM STDIN", [b"1\n"]), id="copy"),
+    ],
+)
+@pytest.mark.parametrize("as_text", [False, True])
+def test_rollback_fails_if_none_has_committed_the_write(conn, write, as_text):
     conn.isolation_level = None
-    for number, end in enumerate((conn.commit, conn.rollback)):
-        insert(conn, number)
-        with pytest.warns(txndb.ConnectionWarning, match="already been committed"):
-            end()
+    conn.execute("TABLE notes")
+    conn.rollback()
+    write(conn)
+    with pytest.raises(txndb.ProgrammingError, match="already been committed"):
+        conn.execute("ROLLBACK") if as_text else conn.rollback()
+    insert(conn, 2)
+    conn.commit()
+    conn.rollback()
+    assert committed(conn) == [1, 2]
+
+
+def test_rollback_fails_if_assigning_none_has_committed_the_transaction(conn):
+    insert(conn, 1)
+    conn.isolation_level = None
+    with pytest.raises(txndb.ProgrammingError, match="already been committed"):
+        conn.rollback()
+
+
+def test_program_that_means_autocommit_by_none_is_warned_of_discarded_writes(conn):
     conn.isolation_level = "SERIALIZABLE"
     conn.isolation_level = None
     insert(conn, 2)
@@ -144,11 +171,13 @@ def test_program_that_means_the_opposite_by_none_is_warned(conn):
         conn.close()
 
 
-def test_only_a_near_miss_of_an_attribute_causes_a_warning(conn):
-    for name in ("auto_commit", "readOnly", "isolation", "rowfactory", "deferable", "cursor_factory"):
-        with pytest.warns(txndb.ConnectionWarning, match=name) as caught:
+def test_only_a_near_miss_of_an_attribute_is_refused(conn):
+    for name in ("auto_commit", "readOnly", "isolation", "rowfactory", "deferable"):
+        with pytest.raises(AttributeError, match=f"{name}: did you mean"):
             setattr(conn, name, True)
-        assert caught[0].filename == __file__
+    with pytest.warns(txndb.ConnectionWarning, match="cursor_factory") as caught:
+        conn.cursor_factory = None
+    assert caught[0].filename == __file__
     for name in ("tenant", "old_isolation_level", "_read_only", "on_commit", "factory", "ready"):
         setattr(conn, name, 7)
         assert getattr(conn, name) == 7

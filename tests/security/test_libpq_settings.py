@@ -8,7 +8,7 @@ import shutil
 import socket
 import struct
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, nullcontext
+from contextlib import closing
 from urllib.parse import quote
 
 import psycopg
@@ -24,6 +24,7 @@ from txndb.client.target import parse_target
 from txndb.client.waiting import BLOCKING, finish
 from txndb.pgwire.wanted_node import CLUSTER_ID_PARAMETER, NODE_SETTING
 from txndb.shell.cli import main
+from txndb.shell.main import DEFAULT_TARGET
 from txndb.shell.migrate.database import Database
 from txndb.shell.passwords import log_in
 from txndb.testing.world import SimulatedCluster
@@ -89,14 +90,16 @@ def succeeds(driver, url):
         *("PGGSSENCMODE=require", "PGSSLCERTMODE=require"),
     ],
 )
-def test_unmet_variable_warns_unless_it_is_enforced_or_ignored(node_url, monkeypatch, setting):
+def test_unmet_variable_prevents_the_connection_unless_variables_are_turned_off(
+    node_url, monkeypatch, setting
+):
     name, value = setting.split("=")
     monkeypatch.setenv(name, value)
-    with pytest.warns(txndb.ConnectionWarning, match=name):
-        connect_blocking(node_url)
-    monkeypatch.setenv("TXNDB_LIBPQ_ENV", "1")
     assert not succeeds(txndb, node_url)
     assert succeeds(txndb, f"{node_url}?libpq_env=0")
+    monkeypatch.setenv("TXNDB_LIBPQ_ENV", "0")
+    assert succeeds(txndb, node_url)
+    assert not succeeds(txndb, f"{node_url}?libpq_env=1")
 
 
 @pytest.mark.parametrize(
@@ -105,44 +108,109 @@ def test_unmet_variable_warns_unless_it_is_enforced_or_ignored(node_url, monkeyp
         ("PGSSLMODE=require", "", True),
         ("PGSSLMODE=verify-ca", "", False),
         ("PGSSLMODE=verify-ca", "sslrootcert={ca}", True),
-        ("PGSSLMODE=verify-full", "sslrootcert={ca}", False),
+        ("PGSSLMODE=verify-full", "sslrootcert={ca}", True),
         ("PGSSLMODE=verify-full", "sslmode=require", True),
-        ("PGSSLMODE=disable", "requiressl=1&libpq_env=1", True),
-        ("PGSSLROOTCERT={ca}", "", False),
-        ("PGSSLROOTCERT={ca}", "sslmode=verify-full&libpq_env=1", True),
-        ("PGSSLCRL=revoked", "", False),
+        ("PGSSLMODE=disable", "requiressl=1", True),
+        ("PGSSLROOTCERT={other}", "sslmode=require", False),
+        ("PGSSLROOTCERT={ca}", "sslmode=verify-full", True),
+        ("PGSSLCRL=revoked", "sslrootcert={ca}&sslmode=verify-ca", False),
         ("PGSSLMINPROTOCOLVERSION=tlsv1.3", "", True),
         ("PGSSLMINPROTOCOLVERSION=TLSv1.3", "ssl_max_protocol_version=tlsv1.2", False),
         ("PGCHANNELBINDING=require", "", True),
         ("PGREQUIREAUTH=scram-sha-256", "", True),
-        ("PGREQUIREPEER=postgres", "libpq_env=1", True),
+        ("PGREQUIREPEER=postgres", "", True),
     ],
 )
-def test_encrypted_connection_warns_only_of_what_it_lacks(secured, url, monkeypatch, setting, query, is_met):
+def test_encrypted_connection_must_meet_the_variables(secured, url, monkeypatch, setting, query, is_met):
     authority = secured.certs / "ca.crt"
-    name, value = setting.format(ca=authority).split("=")
+    name, value = setting.format(ca=authority, other=secured.certs / "other-ca.crt").split("=")
     monkeypatch.setenv(name, value)
-    with nullcontext() if is_met else pytest.warns(txndb.ConnectionWarning, match=name):
-        txndb.connect(f"{url}?{query.format(ca=authority)}", password=PASSWORD).close()
+    assert succeeds(txndb, f"{url}?password={quote(PASSWORD)}&{query.format(ca=authority)}") == is_met
 
 
 @pytest.mark.parametrize("connect", [connect_blocking, connect_async, connect_engine])
 def test_every_interface_has_the_settings(url, monkeypatch, tmp_path, connect):
     url += f"?passfile={quote(write_private(tmp_path / 'file', ENTRY))}&require_auth=scram-sha-256"
     monkeypatch.setenv("PGSSLMODE", "verify-full")
-    with pytest.warns(txndb.ConnectionWarning, match="PGSSLMODE"):
-        connect(url)
+    connect(f"{url}&libpq_env=0")
     with pytest.raises((txndb.Error, sqlalchemy.exc.DBAPIError), match="needs sslrootcert"):
-        connect(f"{url}&libpq_env=1")
+        connect(url)
 
 
-@pytest.mark.filterwarnings("default::txndb.ConnectionWarning")
-def test_shell_prints_the_warning_as_one_line(node_url):
+def test_variables_fill_in_what_the_target_leaves_out(monkeypatch):
+    variables = {
+        "PGHOST": "far",
+        "PGHOSTADDR": "192.0.2.1",
+        "PGPORT": "6000",
+        "PGUSER": "ann",
+        "PGDATABASE": "shop",
+    }
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+
+    def parts(text):
+        target = parse_target(text)
+        return target.hosts, target.user, target.database
+
+    assert parts("txndb://") == ((("192.0.2.1", 6000),), "ann", "shop")
+    assert parts("txndb://near") == ((("near", 6000),), "ann", "shop")
+    assert parts("txndb://bob@near:1/bank") == ((("near", 1),), "bob", "bank")
+    assert parts(DEFAULT_TARGET) == ((("127.0.0.1", 7432),), "ann", "defaultdb")
+    assert parts("txndb://?libpq_env=0") == ((("127.0.0.1", 7432),), "root", "defaultdb")
+    assert parse_target(None).embedded
+
+
+def test_service_file_overrides_the_variables_and_yields_to_the_target(monkeypatch, tmp_path):
+    text = "[other]\nport=1\n[bank]\n# The bank.\nhost=db\nport=2\nsslmode=require\noptions=-c a.b=c\n[bad]\nport\n"
+    (tmp_path / ".pg_service.conf").write_text(text)
+    monkeypatch.setenv("PGSERVICE", "bank")
+    monkeypatch.setenv("PGSSLMODE", "disable")
+    target = parse_target("txndb://:3")
+    assert (target.hosts, target.tls.sslmode) == ((("db", 3),), "require")
+    assert target.default_settings == (("options", "-c a.b=c"),)
+    assert parse_target("service=other").hosts == (("127.0.0.1", 1),)
+    for name, message in (("bad", "line 10"), ("missing", "is not defined")):
+        with pytest.raises(txndb.InterfaceError, match=message):
+            parse_target(f"service={name}")
+
+
+def test_variables_for_settings_apply_unless_the_program_overrides_them(node_url, monkeypatch):
+    variables = {
+        "PGOPTIONS": "-c search_path=mine -c lock_timeout=1s",
+        "PGTZ": "Asia/Tokyo",
+        "PGDATESTYLE": "German",
+        "PGAPPNAME": "report",
+    }
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    names = ("search_path", "lock_timeout", "TimeZone", "DateStyle", "application_name")
+    with txndb.connect(f"{node_url}?lock_timeout=2s") as conn:
+        values = [conn.execute(f"SHOW {name}").fetchone()[0] for name in names]
+    assert values == ["mine", "2s", "Asia/Tokyo", "ISO, DMY", "report"]
+
+
+def test_password_variable_is_turned_off_with_the_others(url, monkeypatch):
+    monkeypatch.setenv("PGPASSWORD", PASSWORD)
+    assert succeeds(txndb, url)
+    assert not succeeds(txndb, f"{url}?libpq_env=0")
+
+
+def test_shell_obeys_pgoptions_also_for_an_embedded_database(node_url):
+    for target in (node_url, ":memory:"):
+        arguments = ["sql", target, "-e", "CREATE TABLE forbidden ()"]
+        result = CliRunner().invoke(main, arguments, env={"PGOPTIONS": "-c default_transaction_read_only=on"})
+        assert result.exit_code == 1 and "read-only" in result.stderr
+
+
+def test_commands_refuse_a_connection_that_does_not_meet_the_variables(node_url, tmp_path):
     arguments = ["sql", node_url, "-e", r"\echo done"]
-    result = CliRunner().invoke(main, arguments, env={"PGSSLMODE": "require"})
-    assert (result.exit_code, result.stdout) == (0, "done\n")
-    (line,) = result.stderr.splitlines()
-    assert line.startswith("WARNING:") and "PGSSLMODE" in line
+    for command in (
+        arguments,
+        ["node", "ls", "--url", node_url],
+        ["backup", "create", str(tmp_path), "--url", node_url],
+    ):
+        result = CliRunner().invoke(main, command, env={"PGSSLMODE": "require"})
+        assert result.exit_code and not result.stdout and "TLS" in result.stderr
     result = CliRunner().invoke(main, arguments, env={"TXNDB_LIBPQ_ENV": "yes"})
     assert result.exit_code == 2 and "TXNDB_LIBPQ_ENV" in result.stderr
 
@@ -237,9 +305,9 @@ def test_require_auth_withholds_the_password_from_a_weaker_method(code, method):
 def test_stored_password_is_sent_in_clear_text_only_if_all_variables_are_met(monkeypatch, setting):
     def ask_for_clear_text(listener):
         with listener.accept()[0] as client:
-            scram = struct.pack("!cii15s", b"R", 23, 10, b"SCRAM-SHA-256")
-            for answer in (b"N", scram, struct.pack("!cii", b"R", 8, 3)):
-                client.recv(1000)
+            for answer in (b"N", struct.pack("!cii", b"R", 8, 3)):
+                if not client.recv(1000):
+                    break
                 client.sendall(answer)
             return client.recv(1000)
 
@@ -248,16 +316,15 @@ def test_stored_password_is_sent_in_clear_text_only_if_all_variables_are_met(mon
     monkeypatch.setenv("PGPASSWORD", "sesame")
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as pool:
         received = pool.submit(ask_for_clear_text, listener)
-        with pytest.raises(txndb.Error) as raised:
-            connect_blocking(f"postgresql://ann@127.0.0.1:{listener.getsockname()[1]}/db")
-        assert (b"sesame" in received.result()) == (name not in str(raised.value)) == (value == "prefer")
+        assert not succeeds(txndb, f"postgresql://ann@127.0.0.1:{listener.getsockname()[1]}/db")
+        assert (b"sesame" in received.result()) == (value == "prefer")
 
 
-def test_negative_timeout_means_none_and_a_parameter_without_a_value_warns(node_url):
+def test_negative_timeout_means_none_and_a_parameter_without_a_value_is_refused(node_url):
     assert parse_target(f"{node_url}?connect_timeout=-1").connect_timeout_s is None
     connect_blocking(f"{node_url}?connect_timeout=-1&keepalives_idle=-1")
     for parameter in ("sslmode", "sslmode=", "require_auth"):
-        with pytest.warns(txndb.ConnectionWarning, match="has no value"):
+        with pytest.raises(txndb.InterfaceError, match="has no value"):
             connect_blocking(f"{node_url}?{parameter}")
 
 
@@ -265,8 +332,6 @@ def test_embedded_and_simulated_connections_ignore_the_variables(monkeypatch):
     monkeypatch.setenv("PGSSLMODE", "verify-full")
     monkeypatch.setenv("PGREQUIREAUTH", "md5")
     with SimulatedCluster(nodes=1) as world, txndb.connect() as embedded:
-        world.connect().close()
-        monkeypatch.setenv("TXNDB_LIBPQ_ENV", "1")
         world.connect().close()
         embedded.clone().close()
 
@@ -290,7 +355,6 @@ def test_subscription_ignores_the_servers_environment_and_gets_the_password_from
     monkeypatch.setenv("PGPASSFILE", write_private(tmp_path / ".pgpass", ENTRY))
     monkeypatch.setenv("PGSSLMODE", "verify-full")
     monkeypatch.setenv("PGREQUIREAUTH", "md5")
-    monkeypatch.setenv("TXNDB_LIBPQ_ENV", "1")
     subscribe = (
         "CREATE SUBSCRIPTION s CONNECTION $${}$$ PUBLICATION of_nothing "
         "WITH (create_slot = false, enabled = false)"

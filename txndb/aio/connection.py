@@ -121,6 +121,10 @@ class Connection(ConnectionState):
         self._blocks.must_be_empty("rollback")
         await self.in_turn(self._session.rollback())
 
+    async def reconnect(self) -> None:
+        self._blocks.must_be_empty("reconnect")
+        await self.in_turn(self._session.reconnect())
+
     async def close(self) -> None:
         await self._session.close()
 

@@ -45,8 +45,8 @@ class NamedCursor(Cursor):
         raise not_for_named_cursors("executemany")
 
     async def _fetch_ahead(self, count: int | None) -> None:
-        """Fetch until `count` rows are unread, or all rows if it is None."""
-        missing = None if count is None else count - self._unread_count
+        """Fetch until `count` rows are unread, or all rows if it is None or negative."""
+        missing = None if count is None or count < 0 else count - self._unread_count
         if missing is None or missing > 0:
             self._hold_more(await self._open().in_turn(self._declared.fetch(missing)))
 

@@ -28,7 +28,7 @@ async def run_transaction(
                 await conn.commit()
                 return outcome
             except Error as error:
-                if not retries.allow(error):
+                if conn.protocol_session.needs_reconnect or not retries.allow(error):
                     raise
             finally:
                 with suppress_if_ended(conn):

@@ -1,4 +1,4 @@
-"""Lets a program keep its own attributes on a connection, and warns if it probably expects the driver to act on one."""
+"""Lets a program keep its own attributes on a connection, unless it probably expects the driver to act on one."""
 
 from __future__ import annotations
 
@@ -9,9 +9,8 @@ from txndb.client.errors import warn
 
 _SETTABLE: Final = ("autocommit", "isolation_level", "read_only", "deferrable", "row_factory")
 _SIMILARITY_MIN: Final = 0.85
+_SYNONYMS: Final = dict.fromkeys(("isolation", "transaction_isolation"), "isolation_level")
 _ADVICE: Final = {
-    "isolation": "did you mean isolation_level?",
-    "transaction_isolation": "did you mean isolation_level?",
     "cursor_factory": "set row_factory instead",
     "server_cursor_factory": "pass a name to cursor() instead",
     "text_factory": "call loaders.register instead",
@@ -21,7 +20,10 @@ _ADVICE: Final = {
 
 
 def check_new_attribute(name: str) -> None:
-    if advice := _ADVICE.get(name) or _suggest(name):
+    """Refuse a misspelled mode, because its loss could discard or permit writes. Warn of another driver's attribute."""
+    if meant := _SYNONYMS.get(name) or _suggest(name):
+        raise AttributeError(f"a connection has no attribute {name}: did you mean {meant}?")
+    if advice := _ADVICE.get(name):
         warn(f"the attribute {name} has no effect on a connection: {advice}")
 
 
@@ -32,4 +34,4 @@ def _suggest(name: str) -> str:
     # A name with a whole word more, such as `old_isolation_level`, is the program's own.
     candidates = [known for known in _SETTABLE if len(name) <= len(known) + 2]
     matches = get_close_matches(name.lower(), candidates, n=1, cutoff=_SIMILARITY_MIN)
-    return f"did you mean {matches[0]}?" if matches else ""
+    return matches[0] if matches else ""

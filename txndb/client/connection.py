@@ -160,6 +160,14 @@ class Connection(ConnectionState):
         self._blocks.must_be_empty("rollback")
         self.in_turn(self._session.rollback())
 
+    def reconnect(self) -> None:
+        """Replace the session by a new one, which has only the settings and modes that the connection was given.
+
+        The driver does this by itself only for a lost session that had no state. An open transaction is rolled back.
+        """
+        self._blocks.must_be_empty("reconnect")
+        self.in_turn(self._session.reconnect())
+
     def close(self) -> None:
         """Close the connection and roll back an open transaction. After that, any call but `close` is an error."""
         finish(self._session.close())

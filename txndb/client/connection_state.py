@@ -72,11 +72,14 @@ class ConnectionState:
     def isolation_level(self, level: Level) -> None:
         modes = self._session.modes
         # sqlite3 accepts its own values inside a transaction.
-        if level is None and modes.none_means_autocommit and self.in_transaction:
+        commits = level is None and modes.none_means_autocommit and self.in_transaction
+        if commits:
             self._commit_for_autocommit()
         if not is_sqlite_level(level):
             self._must_be_idle("isolation_level")
         modes.set_isolation_level(level)
+        if commits:
+            modes.record_write()
 
     def _commit_for_autocommit(self) -> None:
         raise ProgrammingError("isolation_level cannot change inside a transaction")

@@ -73,7 +73,7 @@ class Cursor(Results[CursorConnection]):
         return self._one()
 
     def fetchmany(self, size: int | None = None) -> list[Row]:
-        """The next `size` (default `arraysize`) rows."""
+        """The next `size` (default `arraysize`) rows, or all of them if it is negative."""
         return self._many(size)
 
     def fetchall(self) -> list[Row]:

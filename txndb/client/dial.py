@@ -22,7 +22,6 @@ from txndb.client.passwords import Login
 from txndb.client.stored_passwords import StoredPassword, find_password
 from txndb.client.target import Target
 from txndb.client.transport import Transport, negotiate
-from txndb.client.variables import Protection
 from txndb.client.waiting import Waiter
 from txndb.client.watchdog import ANSWER_BYTES, PING_TIMEOUT_S, PingResult, Watchdog, read_answer
 from txndb.client.wire import Wire
@@ -31,6 +30,7 @@ from txndb.host import platform, silence
 from txndb.pgwire.ping import node_of_process, ping_message
 from txndb.pgwire.wanted_node import node_in_startup
 from txndb.text.connection_strings import meets_session_attrs
+from txndb.text.session_state import REPORT_OPTION
 from txndb.tls.tunnel import reason_of
 
 APPLICATION_NAME: Final = "txndb"
@@ -117,28 +117,13 @@ def _tune(sock: socket.socket, target: Target) -> None:
         platform.set_tcp_option(sock, option, value)
 
 
-async def _authenticate(
-    wire: Wire, target: Target, index: int, settings: dict[str, str], session: ssl.SSLObject | None
-) -> Protection:
-    """Start a session on the host at `index`, with a stored password if one is needed and the target has none.
-
-    While one of libpq's variables is unmet, a stored password is used only for SCRAM, which does not reveal it.
-    """
+async def _authenticate(wire: Wire, target: Target, index: int, settings: dict[str, str]) -> None:
+    """Start a session on the host at `index`, with a stored password if one is needed and the target has none."""
     stored = StoredPassword()
-    protection_of = partial(
-        Protection, target.tls, session, is_unix_socket=target.hosts[index][0].startswith("/")
-    )
 
-    def look_up(login: Login) -> str:
+    def look_up(_: Login) -> str:
         nonlocal stored
         stored = find_password(target, index)
-        would_reveal = stored.password and login.method in ("password", "md5")
-        if would_reveal and (unmet := protection_of(login).unmet(target.unenforced)):
-            raise InterfaceError(
-                f"the password from {stored.source} was not sent, because the server asks for the method "
-                f"{login.method} and the connection does not meet {' and '.join(unmet)}",
-                sqlstate=SqlState.INVALID_PASSWORD,
-            )
         try:
             stored.password.encode()
         except UnicodeError:
@@ -148,7 +133,7 @@ async def _authenticate(
         return stored.password
 
     try:
-        login = await wire.start(
+        await wire.start(
             target.user,
             target.password,
             {"database": target.database, **settings},
@@ -162,7 +147,6 @@ async def _authenticate(
             raise from_fields(error.fields | {"M": message}) from None
         raise
     wire.stored_password = stored.password
-    return protection_of(login)
 
 
 class Dialer(Protocol):
@@ -253,19 +237,20 @@ class TcpDialer:
             waiter,
             tunnel=transport.tunnel,
         )
-        session = transport.tunnel.session if transport.tunnel else None
-        protection = await _authenticate(wire, target, index, settings, session)
+        try:
+            await _authenticate(wire, target, index, settings)
+        except Error as error:
+            if REPORT_OPTION not in settings or REPORT_OPTION not in error.message:
+                raise
+            # PgBouncer before 1.21 refuses a protocol option, instead of declining it.
+            others = {name: value for name, value in settings.items() if name != REPORT_OPTION}
+            return await self._log_in(index, encrypted, others, waiter)
         if not meets_session_attrs(target.session_attrs, wire.parameters):
             wire.close()
             raise lost(
                 f"{host[0]}:{host[1]} does not meet target_session_attrs={target.session_attrs}",
                 SqlState.SQLCLIENT_UNABLE_TO_ESTABLISH_SQLCONNECTION,
             )
-        try:
-            protection.warn_of_unmet(target.unenforced, f"{host[0]}:{host[1]}")
-        except BaseException:  # The program may have turned warnings into errors.
-            wire.close()
-            raise
         transport.sock.settimeout(None)
         if "txndb" in wire.parameters.get(
             "server_version", ""

@@ -242,7 +242,18 @@ def lost(message: str, sqlstate: str = SqlState.CONNECTION_FAILURE) -> DatabaseE
     return class_of(sqlstate)(message, sqlstate=sqlstate)
 
 
-def unknown_outcome(error: OperationalError) -> DatabaseError:
-    """Return the error for a COMMIT whose response was lost with the connection."""
-    unknown = "the connection was lost during COMMIT: the transaction may or may not have committed"
+def unknown_outcome(error: Error) -> DatabaseError:
+    """Return the error for a COMMIT or an autocommit write whose response was lost with the connection."""
+    unknown = "the connection was lost before the answer came: the transaction may or may not have committed"
     return class_of(SqlState.TRANSACTION_RESOLUTION_UNKNOWN)(unknown, detail=error.message)
+
+
+def lost_session() -> DatabaseError:
+    """Return the error for a statement on a lost connection that the driver must not replace by itself."""
+    error = lost(
+        "the connection was lost, and a new session may lack its settings, locks and temporary objects"
+    )
+    error.add_note(
+        "Call reconnect(), and prepare the session again. Settings in the URL apply to every session."
+    )
+    return error

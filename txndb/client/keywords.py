@@ -10,7 +10,7 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from txndb.client.errors import InterfaceError, warn
+from txndb.client.errors import InterfaceError
 from txndb.host.platform import KEEPALIVE_IDLE
 from txndb.text.connection_strings import CHOICES, TLS_TEXT_KEYWORDS, Url, allowed_auth_methods
 
@@ -25,7 +25,7 @@ _DIGITS_MAX: Final = 9
 _NUMBER: Final = re.compile(rf" *[+-]?\d{{1,{_DIGITS_MAX}}} *")
 _TEXTS: Final = (
     *("host", "hostaddr", "port", "dbname", "user", "password", "fallback_application_name"),
-    *("passfile", "require_auth"),
+    *("passfile", "require_auth", "service"),
     *TLS_TEXT_KEYWORDS,
 )
 _CHOICES: Final = {
@@ -40,7 +40,7 @@ _CHOICES: Final = {
 }
 _WITHOUT_EFFECT: Final = ("sslcompression", "sslkeylogfile", "krbsrvname", "gsslib", "gssdelegation")
 _REFUSED: Final = (
-    *("service", "requirepeer", "scram_client_key", "scram_server_key"),
+    *("requirepeer", "scram_client_key", "scram_server_key"),
     *("oauth_issuer", "oauth_client_id", "oauth_client_secret", "oauth_scope"),
 )
 KEYWORDS: Final = frozenset((*_NUMBERS, *_TEXTS, *_CHOICES, *_WITHOUT_EFFECT, *_REFUSED))
@@ -77,10 +77,10 @@ def _argument_text(value: object) -> str:
 
 
 def read_parameters(url: Url) -> dict[str, str]:
-    """Return the connection parameters that have a value. Warn where libpq would refuse one for lacking it."""
+    """Return the connection parameters that have a value. Raise `InterfaceError` where libpq needs one."""
     for name, value in url.pairs:
         if not value and (name in _CHOICES or (name in KEYWORDS and name in url.bare_names)):
-            warn(f"the connection parameter {name} is ignored, because it has no value")
+            raise InterfaceError(f"the connection parameter {name} has no value")
     given = {name: value for name, value in url.pairs if name in KEYWORDS and value}
     return {name: read_parameter(name, value) for name, value in given.items()}
 

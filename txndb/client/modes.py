@@ -4,7 +4,8 @@
 1. An unset level reads as "", so a program that saves and restores the attribute never assigns None by accident.
 2. None turns autocommit on, until another level is assigned. But after the program has assigned `autocommit` or one of
    PostgreSQL's levels, None only selects the default level.
-3. If the program then treats its writes as if it had meant the opposite, it gets a warning.
+3. If None has turned autocommit on, a rollback of writes that are already committed is an error. If it has not, closing
+   the connection with uncommitted writes gives a warning.
 """
 
 from __future__ import annotations
@@ -13,9 +14,11 @@ import copy
 import enum
 from typing import Final, TypeAlias
 
+from txndb.client.effects import may_write
 from txndb.client.errors import ProgrammingError, warn
 from txndb.client.wire import Wire
 from txndb.pgwire import frontend
+from txndb.text.session_state import STATE_PARAMETER
 
 
 class IsolationLevel(enum.IntEnum):
@@ -40,19 +43,6 @@ _NUMBERED_LEVELS: Final = {
     4: "SERIALIZABLE",
 }
 """psycopg2's constants. 4 is its weakest level but psycopg 3's strongest, so it gets the one that is safe for both."""
-_WRITES: Final = (
-    "INSERT",
-    "UPDATE",
-    "DELETE",
-    "MERGE",
-    "COPY",
-    "TRUNCATE",
-    "CREATE",
-    "ALTER",
-    "DROP",
-    "CALL",
-    "DO",
-)
 
 
 def is_sqlite_level(level: Level) -> bool:
@@ -151,21 +141,25 @@ class TransactionModes:
 
     # rule 3
 
-    def record_command(self, tag: str) -> None:
-        """Track by a statement's command tag whether the program has written since it last ended a transaction."""
-        if tag in ("COMMIT", "ROLLBACK"):
-            self._has_written = False
-        elif tag.startswith(_WRITES):
-            self._has_written = True
+    def record_request(self, sql: str) -> None:
+        """Track whether the program has written since it last ended a transaction."""
+        if self.is_guessed and not self._has_written:
+            self._has_written = may_write(sql)
 
-    def check_transaction_end(self, *, is_open: bool) -> None:
-        """Warn if the program commits or rolls back writes that None has caused to be committed one by one."""
-        has_written = self._has_written
+    def record_write(self) -> None:
+        self._has_written = True
+
+    def record_end(self) -> None:
         self._has_written = False
-        if self.is_guessed and has_written and self.autocommit and not is_open:
-            warn(
-                "each statement has already been committed, because isolation_level = None means autocommit, as in "
-                'sqlite3: assign "" for the default level, or set autocommit = True to confirm'
+
+    def check_rollback(self) -> None:
+        """Refuse a rollback outside a transaction if None has caused the program's writes to be committed."""
+        if self.is_guessed and self._has_written and self.autocommit:
+            self._has_written = False
+            raise ProgrammingError(
+                "nothing was rolled back: each statement has already been committed, because isolation_level = None "
+                "means autocommit, as in sqlite3",
+                hint='Assign "" for the default level, or set autocommit = True to confirm.',
             )
 
     def check_abandoned_transaction(self) -> None:
@@ -184,6 +178,13 @@ class SessionDefaults:
         self.applied: dict[str, str] = {}
         self._originals: dict[str, str] = {}
         """The values that the applied parameters had before."""
+        self._of_program: set[str] = set()
+        """The applied parameters that the program had also changed with SET."""
+
+    def list_replayed(self, settings: dict[str, str]) -> set[str]:
+        """Return the `name=value` pairs in the server's report of the session's state that are the driver's own."""
+        pairs = (*self.applied.items(), *settings.items())
+        return {f"{name}={value}" for name, value in pairs if name in self.applied.keys() - self._of_program}
 
     def forget_values(self) -> None:
         """Have the parameters set again, because a statement such as RESET ALL may have changed them."""
@@ -193,6 +194,8 @@ class SessionDefaults:
         """Set the parameters, and give those that are no longer wanted their original values."""
         for name in settings:
             if name not in self._originals:
+                if f"{name}=" in wire.parameters.get(STATE_PARAMETER, ""):
+                    self._of_program.add(name)
                 [answer] = await wire.roundtrip(frontend.query(f"SHOW {name}"))
                 self._originals[name] = (answer.rows[0][0] or b"").decode()
         values = self._originals | settings

@@ -5,11 +5,14 @@ with that statement, which saves a round trip. With `autocommit`, each statement
 application executes BEGIN.
 
 Invariants:
-1. If the connection is lost while a statement is in flight, the statement fails (SQLSTATE 08006) and is never resent.
-   The only exception is a stopping node's promise that it has not run the statement (`SAFE_TO_RESEND`, rule Y9).
+1. If the connection is lost while a statement is in flight, the statement fails and is never resent. The SQLSTATE is
+   08007 if it may have committed a write. The only exception is a stopping node's promise that it has not run the
+   statement (`SAFE_TO_RESEND`, rule Y9).
 2. Between transactions, the session checks before sending whether the server has closed the connection. If so, it
-   connects to the next host, unless `reconnects` is off. Inside a transaction, a lost connection is an error, and so is
-   every statement until `rollback`. So the rest of a transaction never runs without its earlier statements.
+   connects to the next host, provided that `reconnects` is on and the lost session is known to have had no state
+   (`text.session_state`). Otherwise every statement fails with 08006 until `reconnect`. Inside a transaction, a lost
+   connection is an error, and so is every statement until `rollback`. So the rest of a transaction never runs without
+   its earlier statements.
 3. Only one caller at a time uses a session, except to cancel or close it. The locks of the connections ensure this.
 4. If the server rejects a cached prepared statement as missing or outdated, the statement is prepared and sent again,
    but only if no transaction was open before it, so that no earlier work is lost.
@@ -29,6 +32,7 @@ import msgspec
 
 from txndb.client import errors
 from txndb.client.dial import APPLICATION_NAME, Dialer
+from txndb.client.effects import is_copy_out, may_commit, may_make_state
 from txndb.client.embedded_dialer import EmbeddedDialer
 from txndb.client.errors import DatabaseError, InterfaceError
 from txndb.client.keywords import lock_timeout_of, read_keyword_arguments
@@ -44,9 +48,10 @@ from txndb.client.waiting import Waiter
 from txndb.client.wire import NextChunk, OpenCopy, RawResult, Wire
 from txndb.errors.sqlstate import SqlState
 from txndb.pgwire import frontend
-from txndb.pgwire.backend import SAFE_TO_RESEND, NotificationResponse
+from txndb.pgwire.backend import NOT_RUN, SAFE_TO_RESEND, NotificationResponse
 from txndb.text.lexical import code_start, without_comments
 from txndb.text.scripts import split_script
+from txndb.text.session_state import LASTING, REPORT_OPTION, STATE_PARAMETER, UNCOMMITTED
 
 BATCH_ROWS: Final = 256
 """The number of parameter rows that `executemany` sends before it waits for the responses. The responses to one batch
@@ -56,6 +61,8 @@ must fit in the socket's buffers.
 _STALE: Final = frozenset((SqlState.INVALID_SQL_STATEMENT_NAME, SqlState.FEATURE_NOT_SUPPORTED))
 _RESHAPES: Final = ("ALTER", "CREATE", "DROP")
 _RESETS: Final = ("RESET", "DISCARD")
+_WANTS_STATE: Final = {REPORT_OPTION: "on"}
+_MAY_HAVE_COMMITTED: Final = "The statement could not be canceled, and may have committed."
 
 
 class ConnectOptions(msgspec.Struct, frozen=True):
@@ -99,7 +106,11 @@ def read_arguments(
     if route is not None:
         parsed = msgspec.structs.replace(parsed, route=parse_route(route))
         text_bytes("".join(map(str, route)))
-    settings = {"application_name": application_name, "client_encoding": "UTF8", "DateStyle": "ISO"}
+    settings = dict(parsed.default_settings)
+    settings.setdefault("DateStyle", "ISO")
+    settings["client_encoding"] = "UTF8"
+    if application_name != APPLICATION_NAME or "application_name" not in settings:
+        settings["application_name"] = application_name
     settings |= dict(parsed.settings) | dict(options or {})
     if compatibility is not None:
         settings["txndb.compatibility"] = compatibility
@@ -133,11 +144,14 @@ class ProtocolSession:
         self.was_closed_cleanly = False
         self.lost = False
         self.reconnects = True
+        """Whether a lost session that had no state is replaced without a call of `reconnect`."""
         self.loaders = Loaders()
         self._waiter = waiter
         self._options = connect_options
         self._statements = PreparedStatements()
         self._defaults = SessionDefaults()
+        self._copy_sql = ""
+        """The text of the COPY that `begin_copy` has started last."""
 
     @staticmethod
     async def connect(target: Target, waiter: Waiter, connect_options: ConnectOptions) -> ProtocolSession:
@@ -156,7 +170,10 @@ class ProtocolSession:
         """Open a session through `dialer`. The session owns the dialer, which is closed with it or if opening fails."""
         try:
             return ProtocolSession(
-                dialer, waiter, connect_options, await dialer.open(connect_options.settings, waiter)
+                dialer,
+                waiter,
+                connect_options,
+                await dialer.open(connect_options.settings | _WANTS_STATE, waiter),
             )
         except BaseException:
             await waiter.call(dialer.close, lambda _: None)
@@ -189,8 +206,6 @@ class ProtocolSession:
             return
         try:
             if commit:
-                # A `with` block does not show that a transaction was expected.
-                self.modes.record_command("COMMIT")
                 await self.commit()
             elif not self.wire.closed:
                 # An inherited connection must not replace the exception, such as SystemExit, that ends a child.
@@ -198,6 +213,26 @@ class ProtocolSession:
                     await self.rollback()
         finally:
             await self.close()
+
+    @property
+    def needs_reconnect(self) -> bool:
+        """Whether the connection is lost, and only `reconnect` may replace it (invariant 2)."""
+        if not self.wire.closed:
+            return False
+        state = set(self.wire.parameters.get(STATE_PARAMETER, LASTING).split(",")) - {"", UNCOMMITTED}
+        return not (self.reconnects and state <= self._defaults.list_replayed(self.modes.settings))
+
+    async def reconnect(self) -> None:
+        """Close the connection, and open a new one. If that fails, the old session still counts as lost."""
+        self.must_be_open()
+        self.wire.close()
+        self.lost = False
+        wire = await self.dialer.open(self._options.settings | _WANTS_STATE, self._waiter)
+        self.wire = wire
+        self._statements = PreparedStatements()
+        self._defaults = SessionDefaults()
+        if self.closed:  # closed while reconnecting
+            wire.close()
 
     async def cancel(self) -> None:
         """Cancel the running statement, which then fails with SQLSTATE 57014. This may be called while another thread
@@ -239,7 +274,7 @@ class ProtocolSession:
     def _record_end(self) -> None:
         self.ended_count += 1
         if self.modes.is_guessed:
-            self.modes.check_transaction_end(is_open=self.status != "I")
+            self.modes.record_end()
 
     async def commit(self) -> None:
         """Commit the open transaction. If it had already failed, the server rolls it back and this raises an error.
@@ -256,10 +291,10 @@ class ProtocolSession:
         failed = self.wire.status == "E"
         try:
             await self.wire.roundtrip(_COMMIT)
-        except errors.OperationalError as error:
-            if not self.wire.closed or failed:
-                raise
-            raise errors.unknown_outcome(error) from error
+        except BaseException as error:
+            if not failed:
+                self._check_outcome(error, self.wire, "COMMIT", in_transaction=True)
+            raise
         if failed:
             raise errors.class_of(SqlState.IN_FAILED_SQL_TRANSACTION)(
                 "the transaction had failed and was rolled back"
@@ -268,6 +303,9 @@ class ProtocolSession:
     async def rollback(self) -> None:
         """Roll back the open transaction, and abandon any COPY … TO STDOUT that has not been read to its end."""
         self.must_be_open()
+        if self.modes.is_guessed and self.status == "I":
+            await self.wire.end_copy()
+            self.modes.check_rollback()
         self._record_end()
         self.lost = False
         await self.wire.end_copy()
@@ -275,7 +313,7 @@ class ProtocolSession:
             try:
                 await self.wire.roundtrip(_ROLLBACK)
             except errors.OperationalError:
-                # A lost connection has rolled the transaction back, so ignore it if the session can reconnect.
+                # A lost connection has rolled the transaction back, so only a pool needs to know.
                 if not (self.wire.closed and self.reconnects):
                     raise
 
@@ -300,11 +338,10 @@ class ProtocolSession:
         if (wire.status == "I" or wire.closed) and not wire.alive():
             if not self.reconnects:
                 raise errors.lost("the server closed the connection")
-            self._statements = PreparedStatements()
-            self._defaults = SessionDefaults()
-            wire = self.wire = await self.dialer.open(self._options.settings, self._waiter)
-            if self.closed:  # closed while reconnecting
-                wire.close()
+            if self.needs_reconnect:
+                raise errors.lost_session()
+            await self.reconnect()
+            wire = self.wire
         applied = self._defaults.applied
         if applied != self.modes.settings and wire.status == "I" and (applied or self.modes.autocommit):
             try:
@@ -315,29 +352,57 @@ class ProtocolSession:
                 return await self._ready_wire()
         return wire
 
-    async def _roundtrip(self, wire: Wire, request: bytes, extra: int) -> list[RawResult]:
+    async def _roundtrip(self, wire: Wire, request: bytes, extra: int, sql: str = "") -> list[RawResult]:
         """Send `request` and return its results. `extra` is 1 if the request starts with a BEGIN that the driver added,
-        whose result is dropped, and 0 otherwise. If the connection is lost inside a transaction, set `lost`.
+        whose result is dropped, and 0 otherwise. `sql` is the program's text in the request. If the connection is lost
+        inside a transaction, set `lost`.
         """
         inside = extra > 0 or wire.status != "I"
         try:
             return (await wire.roundtrip(request, 1 + extra))[extra:]
-        finally:
+        except BaseException as error:
             if wire.closed:
                 self.lost = inside
+            self._check_outcome(error, wire, sql, in_transaction=inside)
+            raise
+
+    def _check_outcome(self, error: BaseException, wire: Wire, sql: str, *, in_transaction: bool) -> None:
+        """Raise 08007 if `error` has cut off the answer to a request that may have committed. An interrupt gets a note
+        instead. If the request may have given the session state, keep the driver from reconnecting.
+        """
+        if isinstance(error, errors.Error):
+            is_refused = error.fields.get("R") in (SAFE_TO_RESEND, NOT_RUN)
+            if not wire.closed or is_refused or error.sqlstate == SqlState.TRANSACTION_TIMEOUT:
+                return
+        elif wire.was_cancelled and not wire.closed:
+            return
+        commits = may_commit(sql, in_transaction=in_transaction)
+        has_lost_answer = wire.closed and (commits or not in_transaction)
+        if has_lost_answer and (
+            UNCOMMITTED in wire.parameters.get(STATE_PARAMETER, "") or may_make_state(sql)
+        ):
+            wire.parameters[STATE_PARAMETER] = LASTING
+        if not commits:
+            return
+        if not isinstance(error, errors.Error):
+            error.add_note(_MAY_HAVE_COMMITTED)
+            return
+        self.lost = False
+        raise errors.unknown_outcome(error) from error
 
     def _absorb_if_not_run(self, error: DatabaseError) -> bool:
         """Return whether a failed request may be sent again on a new connection. If so, no transaction was lost."""
         if not self.reconnects or error.fields.get("R") != SAFE_TO_RESEND:
             return False
         self.lost = False
+        self.wire.parameters[STATE_PARAMETER] = ""
         return True
 
-    async def _roundtrip_on_any_node(self, request: bytes, extra: int) -> list[RawResult]:
+    async def _roundtrip_on_any_node(self, request: bytes, extra: int, sql: str = "") -> list[RawResult]:
         """Like `_roundtrip`, but go on to another node if this one stops first. `request` must name no statement."""
         while True:
             try:
-                return await self._roundtrip(self.wire, request, extra)
+                return await self._roundtrip(self.wire, request, extra, sql)
             except errors.OperationalError as error:
                 if not self._absorb_if_not_run(error):
                     raise
@@ -354,25 +419,21 @@ class ProtocolSession:
     async def run(self, sql: Query, parameters: Parameters | None) -> list[RawResult]:
         """Run a statement (or several, if there are no parameters) and return all raw results.
 
-        If `sql` contains a COMMIT and the connection is lost during the transaction, raise SQLSTATE 08007, as `commit`
-        does: the transaction may or may not have committed.
+        If the connection is lost and `sql` may have committed a write, raise SQLSTATE 08007, as `commit` does.
         """
         if type(sql) is not str:
             sql = query_text(sql)
         text_bytes(sql)
         if self.status != "I" and _is_rollback(sql) and not self.wire.alive():
             self.lost = False
-        lost_before = self.lost
-        try:
-            answers = await self._run(sql, parameters)
-        except errors.OperationalError as error:
-            if lost_before or not self.lost or not _has_commit(sql):
-                raise
-            self.lost = False
-            raise errors.unknown_outcome(error) from error
+        if self.modes.is_guessed and self.status == "I" and _is_rollback(sql):
+            self.modes.check_rollback()
+        answers = await self._run(sql, parameters)
+        if self.modes.is_guessed:
+            self.modes.record_request(sql)
+            if answers and answers[-1].tag in ("COMMIT", "ROLLBACK"):
+                self.modes.record_end()
         for answer in answers:
-            if self.modes.is_guessed:
-                self.modes.record_command(answer.tag)
             if self._defaults.applied and answer.tag.startswith(_RESETS):
                 self._defaults.forget_values()
             if answer.tag.startswith(_RESHAPES):
@@ -396,10 +457,21 @@ class ProtocolSession:
         text_bytes(text)
         if self.status != "I":
             await self.commit()
-        for statement in split_script(text):
-            await self.run_without_begin(statement)
+        statements = split_script(text)
+        for index, statement in enumerate(statements):
+            try:
+                await self.run_without_begin(statement)
+            except errors.OperationalError as error:
+                # After another error of a lost connection, the program would run the whole script again.
+                is_lost = self.wire.closed and error.sqlstate != SqlState.TRANSACTION_RESOLUTION_UNKNOWN
+                if is_lost and may_commit("\n;".join(statements[:index]), in_transaction=False):
+                    raise errors.class_of(SqlState.TRANSACTION_RESOLUTION_UNKNOWN)(
+                        f"the connection was lost at statement {index + 1}, and earlier ones have committed",
+                        detail=error.message,
+                    ) from error
+                raise
         if self.status == "I":
-            self.modes.record_command("COMMIT")
+            self.modes.record_end()
 
     def escape_percent(self, text: str) -> str:
         """Prepare quoted text for a statement that has parameters."""
@@ -420,14 +492,14 @@ class ProtocolSession:
         wire = await self._ready_wire()
         begin, extra = self._begin(wire)
         if parameters is None:
-            return await self._roundtrip_on_any_node(begin + frontend.query(sql), extra)
+            return await self._roundtrip_on_any_node(begin + frontend.query(sql), extra, sql)
         text, values = place(sql, self._options.paramstyle, parameters)
         adapted = [adapt(value) for value in values]
         key = (text, tuple([oid for oid, _ in adapted]))
         idle = wire.status == "I"
         name, prefix = self._statements.use(key)
         try:
-            return await self._roundtrip(wire, begin + prefix + _bind(name, adapted) + _RUN, extra)
+            return await self._roundtrip(wire, begin + prefix + _bind(name, adapted) + _RUN, extra, sql)
         except DatabaseError as error:
             if self._absorb_if_not_run(error):
                 return await self._run(sql, parameters)
@@ -462,7 +534,9 @@ class ProtocolSession:
                 if own and not answers:
                     begin = self.modes.begin_message
                     extra = 1
-                answers += await self._roundtrip_on_any_node(begin + b"".join(batch) + frontend.SYNC, extra)
+                answers += await self._roundtrip_on_any_node(
+                    begin + b"".join(batch) + frontend.SYNC, extra, sql
+                )
                 begin, extra = self._begin(self.wire)
                 batch = []
             oids = tuple([oid for oid, _ in adapted])
@@ -470,7 +544,7 @@ class ProtocolSession:
             parsed = oids
             batch.append(parse + _bind("", adapted) + _RUN_MANY)
         if batch:
-            answers += await self._roundtrip_on_any_node(begin + b"".join(batch) + frontend.SYNC, extra)
+            answers += await self._roundtrip_on_any_node(begin + b"".join(batch) + frontend.SYNC, extra, sql)
         return answers
 
     async def run_many(self, sql: Query, rows: Iterable[Parameters]) -> list[RawResult]:
@@ -478,8 +552,9 @@ class ProtocolSession:
         transaction was open, commit afterward, or roll back after an error.
         """
         outside = self.status == "I"
+        text = query_text(sql)
         try:
-            answers = await self._run_batches(query_text(sql), rows)
+            answers = await self._run_batches(text, rows)
         except BaseException:
             if self.modes.autocommit and outside and self.status != "I":
                 await self.rollback()
@@ -487,22 +562,29 @@ class ProtocolSession:
         if self.modes.autocommit and outside and self.status != "I":
             await self.commit()
         if answers:
-            self.modes.record_command(answers[-1].tag)
+            self.modes.record_request(text)
         return answers
 
     # COPY
 
     @contextlib.contextmanager
-    def _track_loss(self, wire: Wire, inside: bool) -> Iterator[None]:
-        """If the connection is lost in the block while `inside` a transaction, mark that transaction as lost."""
+    def _track_loss(self, wire: Wire, inside: bool, sql: str = "") -> Iterator[None]:
+        """If the connection is lost in the block while `inside` a transaction, mark that transaction as lost. `sql` is
+        the statement that the server can complete during the block, if any.
+        """
         try:
-            yield
-        finally:
-            if wire.closed and not self.closed:
-                self.lost = inside
+            try:
+                yield
+            finally:
+                if wire.closed and not self.closed:
+                    self.lost = inside
+        except BaseException as error:
+            self._check_outcome(error, wire, sql, in_transaction=inside)
+            raise
 
     async def _ready_for_copy(self, sql: str) -> Wire:
         text_bytes(sql)
+        self.modes.record_request(sql)
         wire = await self._ready_wire()
         if not self.modes.autocommit and wire.status == "I":
             try:
@@ -517,18 +599,24 @@ class ProtocolSession:
     async def copy_in(self, sql: str, next_chunk: NextChunk) -> str:
         """Run COPY … FROM STDIN and return the command tag."""
         wire = await self._ready_for_copy(sql)
-        self.modes.record_command("COPY")
-        has_taken_data = False
+        inside = wire.status != "I"
+        has_taken_data = has_sent_all = False
 
         async def take_chunk() -> bytes | None:
-            nonlocal has_taken_data
+            nonlocal has_taken_data, has_sent_all
             has_taken_data = True
-            return await next_chunk()
+            chunk = await next_chunk()
+            has_sent_all = chunk is None
+            return chunk
 
         try:
-            with self._track_loss(wire, wire.status != "I"):
+            with self._track_loss(wire, inside):
                 return (await wire.copy_in(frontend.query(sql), take_chunk)).tag
-        except errors.OperationalError as error:
+        except BaseException as error:
+            if has_sent_all:
+                self._check_outcome(error, wire, sql, in_transaction=inside)
+            if not isinstance(error, errors.OperationalError):
+                raise
             # After a COPY has failed, the node's promise covers only the rest of its data.
             if has_taken_data or not self._absorb_if_not_run(error):
                 raise
@@ -538,14 +626,14 @@ class ProtocolSession:
         """Start a COPY in either direction. `abort_copy` must follow, and does nothing if the COPY has ended."""
         wire = await self._ready_for_copy(sql)
         try:
-            with self._track_loss(wire, wire.status != "I"):
+            # A COPY … FROM STDIN cannot commit before it has its data.
+            with self._track_loss(wire, wire.status != "I", sql if is_copy_out(sql) else ""):
                 copy = await wire.begin_copy(frontend.query(sql))
         except errors.OperationalError as error:
             if not self._absorb_if_not_run(error):
                 raise
             return await self.begin_copy(sql)
-        if copy.takes_data:
-            self.modes.record_command("COPY")
+        self._copy_sql = sql
         return copy
 
     async def send_copy_data(self, copy: OpenCopy, chunk: bytes) -> None:
@@ -553,12 +641,12 @@ class ProtocolSession:
             await self.wire.send_copy_data(copy, chunk)
 
     async def finish_copy_in(self, copy: OpenCopy) -> None:
-        with self._track_loss(self.wire, self.wire.status != "I"):
+        with self._track_loss(self.wire, self.wire.status != "I", self._copy_sql):
             await self.wire.finish_copy_in(copy)
 
     async def receive_copy_data(self, copy: OpenCopy) -> bytes:
         """Return the next chunk of a COPY's data, or nothing at the end."""
-        with self._track_loss(self.wire, self.wire.status != "I"):
+        with self._track_loss(self.wire, self.wire.status != "I", self._copy_sql):
             while not copy.tag:
                 if data := await self.wire.read_copy_chunk(copy.reader):
                     return data
@@ -585,6 +673,7 @@ class ProtocolSession:
                 return await self.wire.read_copy_chunk(copy.handle)
             except errors.OperationalError as error:
                 if not self._absorb_if_not_run(error):
+                    self._check_outcome(error, self.wire, copy.sql, in_transaction=self.wire.status != "I")
                     raise
             await self.wire.end_copy()
             copy.handle = (await self.begin_copy_out(copy.sql)).handle
@@ -603,16 +692,11 @@ class ProtocolSession:
                 await wire.end_copy()
 
 
-_COMMITS: Final = re.compile(r"(?:^|;)\s*+(?:COMMIT|END)\b", re.IGNORECASE)
 _ROLLS_BACK: Final = re.compile(r"\s*(?:ROLLBACK|ABORT)(?:\s+(?:WORK|TRANSACTION))?[\s;]*", re.IGNORECASE)
 _COMMIT: Final = frontend.query("COMMIT")
 _ROLLBACK: Final = frontend.query("ROLLBACK")
 _RUN: Final = frontend.describe("P", "") + frontend.execute("") + frontend.SYNC
 _RUN_MANY: Final = frontend.execute("")
-
-
-def _has_commit(sql: str) -> bool:
-    return _COMMITS.search(without_comments(sql, empty_quotes=True)) is not None
 
 
 def _is_rollback(sql: str) -> bool:

@@ -220,7 +220,7 @@ class Results(Generic[C]):
 
     def _take(self, count: int | None = None) -> list[list[bytes | None]]:
         self._must_have_rows()
-        rows = self._rows[self._at : None if count is None else self._at + count]
+        rows = self._rows[self._at : None if count is None or count < 0 else self._at + count]
         self._at += len(rows)
         return rows
 

@@ -3,7 +3,7 @@
 A transaction is retried after SQLSTATE 40001 (serialization failure), 40P01 (deadlock), 53000 (insufficient resources)
 and 57P03 (cannot connect now). It is also retried if the connection is lost before COMMIT is sent (08003, 08006 or
 57P01), because it then had no effect. If the connection is lost during COMMIT, the outcome is unknown (08007), and
-there is no retry.
+there is no retry. Nor is there one if the lost session had state, which a new session would lack.
 
 Retries use the same connection, so that the server keeps the first attempt's start time as the transaction's priority.
 Older transactions win lock conflicts (rule K3), so a retried transaction eventually succeeds.
@@ -116,7 +116,7 @@ def run_transaction(conn: Connection, fn: Callable[[Connection], T], *, attempts
                 conn.commit()
                 return outcome
             except Error as error:
-                if not retries.allow(error):
+                if conn.protocol_session.needs_reconnect or not retries.allow(error):
                     raise
             finally:
                 with suppress_if_ended(conn):

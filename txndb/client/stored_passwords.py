@@ -32,14 +32,14 @@ class StoredPassword(NamedTuple):
 
 def find_password(target: Target, index: int) -> StoredPassword:
     """Return the stored password for the target's host at `index`. It is empty if there is none."""
-    if password := os.environ.get("PGPASSWORD"):
+    if target.uses_variables and (password := os.environ.get("PGPASSWORD")):
         return StoredPassword(password, "PGPASSWORD")
     return find_in_file(target, index)
 
 
 def find_in_file(target: Target, index: int) -> StoredPassword:
     """Like `find_password`, but look only in the password file."""
-    path = os.path.expanduser(target.passfile or os.environ.get("PGPASSFILE") or _default_path())
+    path = os.path.expanduser(target.passfile or _default_path())
     entries = _read_entries(path)
     for host, port in target.advertised_by or (target.passfile_host(index),):
         hosts = (host, "localhost") if host in _DEFAULT_SOCKET_DIRECTORIES else (host,)

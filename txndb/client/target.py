@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 import os
 import re
 from contextlib import suppress
@@ -10,10 +11,11 @@ from uuid import UUID
 
 import msgspec
 
+from txndb.client import variables
 from txndb.client.errors import InterfaceError
 from txndb.client.keywords import KEYWORDS, TCP_OPTIONS, read_parameters
+from txndb.client.service_file import read_service
 from txndb.client.tls_options import TlsOptions
-from txndb.client.variables import Variable, read_variables
 from txndb.text.connection_strings import (
     PORT_MAX,
     POSTGRES_PORT,
@@ -44,6 +46,11 @@ _LOGIN_AND_HOST: Final = DeferredPattern(
     rf"[^/:]++:(?!\\)(?:[^/]*@|.*@(?={_ADDRESS})){_HOSTS}{_DATABASE_AND_QUERY}", re.DOTALL
 )
 """Matches a URL that has a password and lacks its scheme. If the password contains a slash, a port must follow."""
+_HOST_NAME: Final = DeferredPattern(
+    r"localhost|[\w.-]+\.(?:com|net|org|io|cloud|internal|localdomain|lan|svc|cluster\.local|example|invalid)",
+    re.IGNORECASE,
+)
+"""Matches the host names that nobody would give to a directory, unlike `bank.db`."""
 _BROKEN_URL: Final = DeferredPattern(
     r"\s*+(?:jdbc:)?(?:txndb|postgres(?:ql)?)(?:\+\w++)?:[/\\]", re.IGNORECASE
 )
@@ -92,8 +99,10 @@ class Target(msgspec.Struct, frozen=True):
     """Whether `DEFAULT_HOST` stands for a host that the connection string leaves out."""
     advertised_by: tuple[tuple[str, int], ...] = ()
     """If `hosts` is an address that a cluster advertises, the hosts under which the password file lists the cluster."""
-    unenforced: tuple[Variable, ...] = ()
-    """The environment variables that cause a warning if a connection does not meet them."""
+    uses_variables: bool = False
+    """Whether libpq's environment variables count."""
+    default_settings: tuple[tuple[str, str], ...] = ()
+    """The session settings from the variables and the service file, which all others override."""
 
     @property
     def embedded(self) -> bool:
@@ -197,13 +206,32 @@ def _check_directory_name(text: str) -> None:
             "a connection string with semicolons is not supported: "
             'write "host=... dbname=... user=... password=..." for a server, or put "./" before a directory'
         )
-    is_address = HOST_AND_PORT.match(text) or _HOST_LIST.match(text) or _LOGIN_AND_HOST.match(text)
+    is_address = (
+        HOST_AND_PORT.match(text)
+        or _HOST_LIST.match(text)
+        or _LOGIN_AND_HOST.match(text)
+        or _starts_with_host(text)
+    )
     if is_address and not _SCHEME.match(text):
         shown = _without_secrets(text)
         raise InterfaceError(
             f"{shown!r} looks like the address of a server: "
             f'write "txndb://{shown}" for the server, or "./{shown}" for a directory'
         )
+
+
+def _starts_with_host(text: str) -> bool:
+    """Return whether the text is clearly a host name or an IP address, perhaps with a user and a database."""
+    first = re.split("[/?,]", text)[0]
+    if "/" in text and os.path.isdir(first):
+        return False
+    host = first.rpartition("@")[2]
+    try:
+        ipaddress.ip_address(host.strip("[]"))
+    except ValueError:
+        is_email_address = "@" in first and host != "localhost"
+        return bool(_HOST_NAME.fullmatch(host)) and not is_email_address
+    return True
 
 
 def _invalid_target(text: str) -> InterfaceError:
@@ -250,12 +278,15 @@ def _parse_url(text: str) -> Url:
 
 def _cluster_target(url: Url, overrides: Pairs) -> Target:
     given = read_parameters(url) | read_parameters(Url([], overrides, url.default_port))
+    uses_variables = variables.are_enabled(given)
+    defaults, default_settings = _read_defaults(url, given, uses_variables=uses_variables)
+    given = defaults | given
     hosts = _hosts(url, given)
-    enforced, unenforced = read_variables(given, has_unix_socket=any(host[:1] == "/" for host, _ in hosts))
-    given |= enforced
+    if uses_variables and any(host.startswith("/") for host, _ in hosts):
+        variables.check_required_peer()
     settings = [pair for pair in url.pairs if pair[0] not in KEYWORDS]
     if fallback := given.get("fallback_application_name"):
-        settings.insert(0, ("application_name", fallback))
+        default_settings.setdefault("application_name", fallback)
     tcp_options = {option: int(given.get(name, 0)) for name, option in TCP_OPTIONS.items()}
     return Target(
         hosts=tuple((host or DEFAULT_HOST, port) for host, port in hosts),
@@ -273,8 +304,31 @@ def _cluster_target(url: Url, overrides: Pairs) -> Target:
         require_auth=given.get("require_auth", ""),
         passfile=given.get("passfile", ""),
         omits_host=not all(host for host, _ in hosts),
-        unenforced=unenforced,
+        uses_variables=uses_variables,
+        default_settings=tuple(default_settings.items()),
     )
+
+
+def _read_defaults(
+    url: Url, given: dict[str, str], *, uses_variables: bool
+) -> tuple[dict[str, str], dict[str, str]]:
+    """Return the parameters and the session settings that the service file and the variables add to a URL."""
+    known = dict(given)
+    if hosts := "".join(host for host, _ in url.hosts):
+        known.setdefault("host", hosts)
+    if ports := "".join(port for _, port in url.hosts):
+        known.setdefault("port", ports)
+    defaults: dict[str, str] = {}
+    settings = variables.read_settings() if uses_variables else {}
+    if service := given.get("service") or (uses_variables and os.environ.get("PGSERVICE")):
+        pairs = read_service(service, uses_variables=uses_variables)
+        settings |= {name: value for name, value in pairs if name not in KEYWORDS}
+        skipped = {*known, "hostaddr"} if "host" in known else set(known)
+        listed = read_parameters(Url([], pairs, url.default_port))
+        defaults = {name: value for name, value in listed.items() if name not in skipped}
+    if uses_variables:
+        defaults |= variables.read_variables(known | defaults)
+    return defaults, settings
 
 
 def _hosts(url: Url, given: dict[str, str]) -> tuple[tuple[str, int], ...]:

@@ -1,25 +1,31 @@
-"""libpq's environment variables for security, such as PGSSLMODE.
+"""libpq's environment variables, such as PGHOST and PGSSLMODE, which fill in what a connection string leaves out.
 
-A program may have set them for another server, so by default they change nothing, and a connection that falls short of
-them causes a warning. The parameter `libpq_env`, whose default is TXNDB_LIBPQ_ENV, enforces them if it is 1 and ignores
-them if it is 0. As in libpq, a parameter of the connection string overrides its variable.
+As in libpq, the connection string overrides the service file, which overrides the variables. A variable whose value the
+driver cannot honor is an error. The parameter `libpq_env=0`, whose default is TXNDB_LIBPQ_ENV, turns them all off.
 """
 
 from __future__ import annotations
 
 import os
-import ssl
+import re
 from collections.abc import Mapping
-from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
-from txndb.client.errors import InterfaceError, warn
+from txndb.client.errors import InterfaceError
 from txndb.client.keywords import read_parameter
-from txndb.client.passwords import Login
-from txndb.client.tls_options import DEFAULT_FILES, TlsOptions
-from txndb.text.connection_strings import allowed_auth_methods
 
 _KEYWORDS: Final = {
+    "PGHOST": "host",
+    "PGHOSTADDR": "hostaddr",
+    "PGPORT": "port",
+    "PGDATABASE": "dbname",
+    "PGUSER": "user",
+    "PGPASSFILE": "passfile",
+    "PGCONNECT_TIMEOUT": "connect_timeout",
+    "PGTARGETSESSIONATTRS": "target_session_attrs",
+    "PGLOADBALANCEHOSTS": "load_balance_hosts",
+    "PGMINPROTOCOLVERSION": "min_protocol_version",
+    "PGMAXPROTOCOLVERSION": "max_protocol_version",
     "PGSSLMODE": "sslmode",
     "PGSSLNEGOTIATION": "sslnegotiation",
     "PGSSLROOTCERT": "sslrootcert",
@@ -33,98 +39,64 @@ _KEYWORDS: Final = {
     "PGSSLMAXPROTOCOLVERSION": "ssl_max_protocol_version",
     "PGCHANNELBINDING": "channel_binding",
     "PGREQUIREAUTH": "require_auth",
-    "PGREQUIREPEER": "requirepeer",
     "PGGSSENCMODE": "gssencmode",
+}
+_SETTINGS: Final = {"PGOPTIONS": "options", "PGAPPNAME": "application_name", "PGTZ": "TimeZone"}
+_DATE_ORDERS: Final = {
+    **{order: order for order in ("DMY", "MDY", "YMD")},
+    **dict.fromkeys(("EURO", "EUROPEAN"), "DMY"),
+    **dict.fromkeys(("US", "NONEURO", "NONEUROPEAN"), "MDY"),
 }
 
 
 class VariableError(InterfaceError):
-    """An environment variable has a value that the driver cannot enforce."""
+    """An environment variable has a value that the driver cannot honor."""
 
 
-class Variable(NamedTuple):
-    """An environment variable that is set, and the connection parameter that it stands for."""
-
-    name: str
-    keyword: str
-    value: str
-
-    def checked_value(self) -> str:
-        try:
-            return read_parameter(self.keyword, self.value)
-        except InterfaceError as error:
-            raise VariableError(f"{self.name}: {error.message}") from None
+def are_enabled(given: Mapping[str, str]) -> bool:
+    """Return whether the variables count for a connection with the parameters `given`."""
+    return (given.get("libpq_env") or _read_variable("TXNDB_LIBPQ_ENV", "libpq_env")) != "0"
 
 
-def read_variables(
-    given: Mapping[str, str], *, has_unix_socket: bool
-) -> tuple[dict[str, str], tuple[Variable, ...]]:
-    """Return the parameters that enforced variables add to those `given`, and the variables that only warn."""
-    switch = Variable("TXNDB_LIBPQ_ENV", "libpq_env", os.environ.get("TXNDB_LIBPQ_ENV", ""))
-    mode = given.get("libpq_env") or (switch.value and switch.checked_value())
-    if mode == "0":
-        return {}, ()
-    variables = [Variable(name, keyword, os.environ.get(name, "")) for name, keyword in _KEYWORDS.items()]
-    if os.environ.get("PGREQUIRESSL", "").startswith("1") and not os.environ.get("PGSSLMODE"):
-        variables.append(Variable("PGREQUIRESSL", "sslmode", "require"))
+def read_variables(given: Mapping[str, str]) -> dict[str, str]:
+    """Return the connection parameters that the variables add to those `given`."""
     skipped = set(given)
     if given.get("ssl") == "true" or given.get("requiressl") == "1":
         skipped.add("sslmode")
-    if not has_unix_socket:
-        skipped.add("requirepeer")
-    variables = [variable for variable in variables if variable.value and variable.keyword not in skipped]
-    if mode == "1":
-        return {variable.keyword: variable.checked_value() for variable in variables}, ()
-    return {}, tuple(variables)
+    if "host" in given:  # The address of another server must not replace a host that the program has named.
+        skipped.add("hostaddr")
+    added = {
+        keyword: value
+        for name, keyword in _KEYWORDS.items()
+        if keyword not in skipped and (value := _read_variable(name, keyword))
+    }
+    if os.environ.get("PGREQUIRESSL", "").startswith("1") and "sslmode" not in skipped:
+        added.setdefault("sslmode", "require")
+    return added
 
 
-class Protection(NamedTuple):
-    """The security that an established connection has. `session` is None without TLS."""
+def check_required_peer() -> None:
+    """Refuse PGREQUIREPEER, which concerns only connections through a Unix socket."""
+    _read_variable("PGREQUIREPEER", "requirepeer")
 
-    options: TlsOptions
-    session: ssl.SSLObject | None
-    login: Login
-    is_unix_socket: bool
 
-    def unmet(self, variables: tuple[Variable, ...]) -> list[str]:
-        """Return the names of the variables that ask for more than the connection has."""
-        return [variable.name for variable in variables if not self._meets(variable)]
+def read_settings() -> dict[str, str]:
+    """Return the session settings that the variables ask for."""
+    settings = {setting: value for name, setting in _SETTINGS.items() if (value := os.environ.get(name))}
+    if order := _date_order(os.environ.get("PGDATESTYLE", "")):
+        settings["DateStyle"] = f"ISO, {order}"  # The driver can read dates only in the ISO format.
+    return settings
 
-    def warn_of_unmet(self, variables: tuple[Variable, ...], where: str) -> None:
-        """Issue one warning that names all unmet variables."""
-        if names := self.unmet(variables):
-            warn(
-                f"the connection to {where} does not meet {' and '.join(names)}: "
-                "set TXNDB_LIBPQ_ENV=1 to enforce libpq's variables, or TXNDB_LIBPQ_ENV=0 to ignore them"
-            )
 
-    def _meets(self, variable: Variable) -> bool:
-        try:
-            value = variable.checked_value()
-        except VariableError:
-            return False
-        if variable.keyword == "require_auth":
-            return self.login.method in allowed_auth_methods(value)
-        if variable.keyword == "channel_binding":
-            return value != "require" or self.login.is_bound
-        if self.is_unix_socket or self.options.sslmode == "disable":  # libpq would not use TLS either.
-            return True
-        return self._meets_tls_parameter(variable.keyword, value)
+def _date_order(style: str) -> str:
+    words = re.findall(r"\w+", style.upper())
+    implied = "DMY" if "GERMAN" in words else ""
+    return next((_DATE_ORDERS[word] for word in words if word in _DATE_ORDERS), implied)
 
-    def _meets_tls_parameter(self, keyword: str, value: str) -> bool:
-        session = self.session
-        match keyword, value:
-            case "sslmode", "require":
-                return session is not None
-            case "sslmode", "verify-ca":
-                return session is not None and session.context.verify_mode == ssl.CERT_REQUIRED
-            case "sslmode", "verify-full":
-                return session is not None and session.context.check_hostname
-            case "ssl_min_protocol_version", _:
-                return session is not None and (session.version() or "") >= value
-            case "sslcrldir", _:
-                return False
-        if keyword in DEFAULT_FILES:
-            used = self.options.find_file("", DEFAULT_FILES[keyword])
-            return session is not None and used == Path(os.path.expanduser(value))
-        return True  # The other parameters and values do not ask for more security than the defaults.
+
+def _read_variable(name: str, keyword: str) -> str:
+    value = os.environ.get(name, "")
+    try:
+        return value and read_parameter(keyword, value)
+    except InterfaceError as error:
+        raise VariableError(f"{name}: {error.message}") from None

@@ -42,6 +42,7 @@ from txndb.host import silence
 from txndb.host.platform import READABLE, WRITABLE, poll, receive_now, send_now
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
+from txndb.text.session_state import STATE_PARAMETER
 from txndb.tls.tunnel import Tunnel, reason_of
 
 if TYPE_CHECKING:
@@ -155,6 +156,8 @@ class Wire:
         """Whether `_copying` belongs to a COPY … FROM STDIN from `begin_copy` instead, which waits for data."""
         self._watchdog: Watchdog[Any] | None = None
         self._checked_s = -math.inf
+        self.was_cancelled = False
+        """Whether the server has confirmed that the last interrupt ended its statement."""
         self.is_suspect = False
         """Whether an error since the last check suggests that the node cannot serve."""
 
@@ -222,8 +225,14 @@ class Wire:
                 self._read_more(sock)
         except OSError:
             self._drop()
-        if self._pending and any(isinstance(m, backend.ErrorResponse | Malformed) for m in self._pending):
-            self._drop()
+        for message in self._pending:
+            if isinstance(message, backend.ErrorResponse | Malformed):
+                self._drop()
+            if (
+                isinstance(message, backend.ErrorResponse)
+                and message.fields.get("R") == backend.SAFE_TO_RESEND
+            ):
+                self.parameters[STATE_PARAMETER] = ""
         return not self.closed
 
     def _has_input_now(self, sock: socket.socket) -> bool:
@@ -470,6 +479,7 @@ class Wire:
     async def _cancel_and_drain(self, reader: _ResultReader, ready: int = 1) -> None:
         """Cancel the running statement and read its responses to the end. Close the connection if that fails."""
         sock = self._sock
+        self.was_cancelled = False
         if sock is None:
             return
         reader.stop_at_copy = False  # If a COPY … FROM STDIN starts after this point, the reader aborts it.
@@ -479,7 +489,9 @@ class Wire:
             sock.settimeout(CANCEL_TIMEOUT_S)
             await reader.run()
             for _ in range(1, ready):
-                await _ResultReader(self).run()
+                reader = _ResultReader(self)
+                await reader.run()
+            self.was_cancelled = (reader.error_fields or {}).get("C") == SqlState.QUERY_CANCELED
             sock.settimeout(None)
         except (OSError, Error):
             self._drop()

@@ -62,7 +62,9 @@ class StreamingCursor(PooledCursor):
 
     def fetchmany(self, size: int | None = None) -> list[Row]:
         count = self.arraysize if size is None else size
-        return self._fetch(count) if count > 0 else []
+        if count < 0:
+            return self.fetchall()
+        return self._fetch(count) if count else []
 
     def fetchall(self) -> list[Row]:
         return self._fetch("ALL")

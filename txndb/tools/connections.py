@@ -135,7 +135,9 @@ class DriverConnection(_OverDriver):
             target = parse_target(_as_libpq_reads(url))
         except (InterfaceError, ValueError) as error:
             raise InterfaceError(f"{error} (for all libpq options: pip install 'txndb[psycopg]')") from None
-        super().__init__(finish(TcpDialer(target).open(dict(target.settings), BLOCKING)))
+        super().__init__(
+            finish(TcpDialer(target).open(dict(target.default_settings + target.settings), BLOCKING))
+        )
         self.version = self._wire.parameters.get("server_version", "")
 
     def prepare(self, name: bytes, sql: bytes) -> None:

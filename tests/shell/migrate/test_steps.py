@@ -239,7 +239,6 @@ def test_url_is_converted_to_an_equivalent_libpq_connection_string():
 
 
 def test_url_for_the_other_server_can_leave_out_the_certificates_of_the_environment(monkeypatch):
-    monkeypatch.setenv("TXNDB_LIBPQ_ENV", "1")
     monkeypatch.setenv("PGSSLROOTCERT", "local.crt")
     url = "postgresql://u@one/d?sslmode=require"
     assert "local.crt" in connection_string(parse_url(url, "URL"), with_secrets=True)

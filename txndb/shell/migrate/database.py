@@ -96,6 +96,7 @@ class Database:
         """`url_for_peer` is the URL at which the other database's server reaches this one, if that differs."""
         self.side = side
         self._url = url
+        self._lock_count = 0
         self._address_for_peer = parse_url(url_for_peer, f"--{side}-address") if url_for_peer else None
         self.address = parse_url(url, f"{side.upper()}_URL")
         if not self.address.password:
@@ -241,8 +242,20 @@ class Database:
             if error.sqlstate != SqlState.LOCK_NOT_AVAILABLE:
                 raise
             raise MigrationError(f"another txndb migrate is working on this {self.side}") from None
+        self._lock_count += 1
         yield
         self.run(f"SELECT pg_advisory_unlock({lock_id})")
+        self._lock_count -= 1
+
+    def reconnect_if_lost(self) -> None:
+        """Replace a lost connection between transactions, unless it held a lock of `exclusively`.
+
+        The driver does not do this for PostgreSQL, which does not report whether a session has state.
+        """
+        connection = self.connection
+        if not (self._lock_count or connection.in_transaction or connection.protocol_session.wire.alive()):
+            with self.naming_errors():
+                connection.reconnect()
 
     # --- contents, by quoted and qualified name
 

@@ -35,6 +35,8 @@ def _polling(migration: Migration, status: Status) -> Iterator[int]:
     """Yield the confirmed position at growing intervals, and print the subscription's errors."""
     pause_s = POLL_S_MIN
     while True:
+        migration.source.reconnect_if_lost()
+        migration.target.reconnect_if_lost()
         state = migration.state()
         if state is None or state.phase is Phase.ENDING:
             raise EndedElsewhereError("Another run of the command has ended the migration.")
