@@ -130,10 +130,10 @@ def _show_notices(conn: Connection) -> list[str]:
     return notices
 
 
-def _run(url: str | None, sql: str) -> list[str]:
+def _run(url: str | None, sql: str, *, may_create: bool = False) -> list[str]:
     """Run a statement, print its rows and notices, and return the notices."""
     try:
-        with closing(open_target(url)) as conn, ThreadPoolExecutor(1) as pool:
+        with closing(open_target(url, may_create=may_create)) as conn, ThreadPoolExecutor(1) as pool:
             ((pid,),) = conn.execute("SELECT pg_backend_pid()").fetchall()
             work = pool.submit(lambda: conn.execute(sql).fetchall())
             try:
@@ -153,7 +153,7 @@ def _run(url: str | None, sql: str) -> list[str]:
 
 def _run_alone(url: str | None, sql: str) -> list[str]:
     """Run a statement on the cluster at `url`. If no URL is given, run it on an empty embedded node."""
-    return _run(url or ":memory:", sql)
+    return _run(url or ":memory:", sql, may_create=url in (None, "", ":memory:"))
 
 
 @click.group("backup")
@@ -248,7 +248,7 @@ def restore(
     if into:
         options.append(f"{'into_db' if tables else 'new_db_name'} = {quote_literal(into)}")
     sql = f"RESTORE {_target(databases, tables)} FROM {quote_literal(location)}"
-    _run(url, sql + _as_of(at) + _with(options))
+    _run(url, sql + _as_of(at) + _with(options), may_create=True)
     if not detached:
         click.echo("restored")
 

@@ -256,9 +256,7 @@ def _connect(runner: Runner, argument: str) -> None:
     except Error as error:
         runner.fail(format_error(error, ""))
         raise Failed from None  # Ignore ON_ERROR_STOP: the rest would run in the wrong database.
-    runner.conn.close()
-    runner.conn = made
-    runner.names_stale = True
+    runner.replace_connection(made)
     runner.warn(f"You are now connected to {made.where}.\n")
 
 

@@ -11,8 +11,8 @@ from typing import Final
 
 import click
 
-from txndb.client import Connection, Error
-from txndb.client.target import HOST_AND_PORT
+from txndb.client import Connection, Error, InterfaceError
+from txndb.client.target import HOST_AND_PORT, parse_target
 from txndb.shell.commands import dispatch
 from txndb.shell.display import Display
 from txndb.shell.output import FORMATS
@@ -23,12 +23,37 @@ from txndb.shell.script import Script, decoded
 DEFAULT_TARGET: Final = "txndb://127.0.0.1:7432/defaultdb"
 
 
-def open_target(target: str | None) -> Connection:
-    """Connect to what the command line names: a URL, host:port, a directory, :memory:, or by default a local node."""
+def open_target(target: str | None, *, may_create: bool = False) -> Connection:
+    """Connect to what the command line names: a URL, host:port, a directory, or by default a local node.
+
+    With `may_create`, it may also be :memory:, or a new directory that is written as a path.
+    """
     chosen = target or os.environ.get("TXNDB_URL") or DEFAULT_TARGET
     if HOST_AND_PORT.match(chosen):
         chosen = f"txndb://{chosen}"
+    parsed = parse_target(chosen)
+    if parsed.embedded and not (parsed.path and os.path.exists(os.path.join(parsed.path, "engine"))):
+        _check_new_database(chosen, may_create=may_create)
     return log_in(chosen)
+
+
+def _check_new_database(name: str, *, may_create: bool) -> None:
+    """Refuse a target without a database, unless the user has clearly asked for a new one."""
+    if name == ":memory:":
+        if not may_create:
+            raise InterfaceError("this command needs an existing database, and :memory: is always empty")
+        return
+    if os.path.isfile(name):  # The driver explains why a file cannot be opened.
+        return
+    first, slash, _ = name.replace(os.sep, "/").partition("/")
+    is_path = os.path.isabs(name) or (bool(slash) and os.path.isdir(os.path.expanduser(first)))
+    if is_path and may_create:
+        return
+    message = f"there is no database in the directory {name!r}"
+    if not is_path:
+        message += f': write "txndb://{name}" for a server'
+        message += f', or "./{name}" to create a database' if may_create else ""
+    raise InterfaceError(message)
 
 
 def main(
@@ -37,9 +62,9 @@ def main(
     file: str | None = None,
     format: str | None = None,
 ) -> int:
-    """Run the shell. Return 0, or 1 after a failed statement, or 2 if no connection was made."""
+    """Run the shell. Return 0, or 1 after a failed statement, or 2 if the connection failed or was lost."""
     try:
-        conn = open_target(target)
+        conn = open_target(target, may_create=True)
     except Error as error:
         click.echo(f"txndb sql: {error}", err=True)
         return 2
@@ -68,7 +93,7 @@ def main(
     except Quit:
         return 0
     except Failed:
-        return 1
+        return 2 if runner.conn.broken else 1
     except BrokenPipeError:
         raise
     except OSError as error:
@@ -97,6 +122,7 @@ def _run_batch(runner: Runner, execute: Sequence[str], file: str | None) -> None
 def command(target: str | None, execute: tuple[str, ...], file: str | None, format: str | None) -> None:
     """Open the SQL shell. TARGET: txndb://host:port[,host:port…]/database, host:port, a directory, or :memory:.
 
-    Without TARGET: the environment's TXNDB_URL, or a node on this machine.
+    A new directory needs a slash, as in ./new.db. Without TARGET: the environment's TXNDB_URL, or a node on this
+    machine.
     """
     sys.exit(main(target, execute, file, format))

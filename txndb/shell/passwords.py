@@ -8,7 +8,7 @@ from functools import partial
 
 import click
 
-from txndb.client import Connection, Error, OperationalError, connect
+from txndb.client import Connection, Error, OperationalError, connect, variables
 from txndb.client.target import parse_target
 from txndb.errors.sqlstate import SqlState
 from txndb.shell.arguments import CommandError
@@ -17,15 +17,21 @@ from txndb.shell.script import decoded
 
 def log_in(target: str, *, autocommit: bool = True) -> Connection:
     """Connect to `target`. At a terminal, prompt for a password if none was given and no stored one is right."""
-    attempt = partial(connect, target, autocommit=autocommit, application_name="txndb sql")
+    parsed = parse_target(target)
+    settings = dict(parsed.default_settings)
+    if parsed.embedded and variables.are_enabled({}):  # The driver applies the variables only to a server.
+        settings = variables.read_settings()
+    attempt = partial(
+        connect,
+        target,
+        autocommit=autocommit,
+        application_name=settings.get("application_name", "txndb sql"),
+        options=settings if parsed.embedded else None,
+    )
     try:
         return attempt()
     except Error as error:
-        if (
-            error.sqlstate != SqlState.INVALID_PASSWORD
-            or not sys.stdin.isatty()
-            or parse_target(target).password
-        ):
+        if error.sqlstate != SqlState.INVALID_PASSWORD or not sys.stdin.isatty() or parsed.password:
             raise
         if isinstance(error, OperationalError):
             click.echo(error.message, err=True)

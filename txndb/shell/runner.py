@@ -4,6 +4,7 @@ Invariants:
 1. Each statement is sent on its own, so that an error's position belongs to the text shown with it.
 2. An interrupted statement is cancelled at the server (by the driver) and the connection stays usable.
 3. The data of a COPY in a script is never run as statements, also when the COPY has failed.
+4. A script never continues in a new session, except through `\\c`. At the prompt, a new session is announced.
 """
 
 from __future__ import annotations
@@ -53,6 +54,8 @@ class Runner:
         dispatch: Callable[[Runner, str], None],
     ) -> None:
         self.conn = conn
+        self._wire = conn.protocol_session.wire
+        """The connection to the server that the user knows of."""
         self.display = display
         self.warn = warn
         self.typed_data: Callable[[], Iterator[str]] | None = None
@@ -81,6 +84,24 @@ class Runner:
         """Whether the running statement was typed at a terminal."""
         return self.typed_data is not None and not self._depth
 
+    def replace_connection(self, conn: Connection) -> None:
+        """Close the connection, and continue on another."""
+        self.conn.close()
+        self.conn = conn
+        self._wire = conn.protocol_session.wire
+        self.names_stale = True
+        self._set_depth(self._depth)
+
+    def _set_depth(self, depth: int) -> None:
+        self._depth = depth
+        self.conn.protocol_session.reconnects = not depth
+
+    def _announce_new_session(self) -> None:
+        wire = self.conn.protocol_session.wire
+        if wire is not self._wire:
+            self._wire = wire
+            self.warn(f"The connection was lost. You are now in a new session on {self.conn.where}.\n")
+
     # scripts
 
     def run_file(self, path: str) -> None:
@@ -96,7 +117,7 @@ class Runner:
         self.script = script
         self._data_file = data_file
         self.buffer = ""
-        self._depth += 1
+        self._set_depth(self._depth + 1)
         try:
             for line in script:
                 self.feed(line if line.endswith(("\n", "\r")) else line + "\n")
@@ -106,7 +127,7 @@ class Runner:
             self.warn(f"{error}\n")
             raise Failed from None
         finally:
-            self._depth -= 1
+            self._set_depth(self._depth - 1)
             self.script, self._data_file, self.buffer, self._line = outer
 
     def feed(self, line: str) -> None:
@@ -128,6 +149,7 @@ class Runner:
         if command:
             self._line = number
             self._dispatch(self, command)
+            self._announce_new_session()
 
     def replace_buffer(self, text: str) -> None:
         """Take text from an editor in place of the buffer, and run the statements that are complete."""
@@ -160,11 +182,16 @@ class Runner:
     def fail(self, message: str, lines_down: int = 0) -> None:
         """Report an error with its position. This ends a script, unless ON_ERROR_STOP is off."""
         self.warn(self.script.place(self._line + lines_down) + message.rstrip("\n") + "\n")
-        lost = self.conn.lost
-        if lost:
+        if self.conn.lost:
             self.conn.rollback()
             self.warn("The connection was lost, and the open transaction with it.\n")
-        if not self.interactive and (lost or switch(self.variables.get("ON_ERROR_STOP", "on"), False)):
+        if self.interactive and self.conn.protocol_session.needs_reconnect:
+            self.warn(
+                "Type \\c for a new session, without this one's role, settings, locks and temporary tables.\n"
+            )
+        if self.conn.broken:  # The rest of a typed line may belong to the lost transaction.
+            raise Failed
+        if not self.interactive and switch(self.variables.get("ON_ERROR_STOP", "on"), False):
             raise Failed
 
     # statements
@@ -187,6 +214,7 @@ class Runner:
             try:
                 self._send(sql, data, sink, take_rows or self.display.show)
             finally:
+                self._announce_new_session()
                 for notice in self.conn.notices:
                     self.warn(f"{self.script.place(self._line)}{notice}\n")
             done = True
@@ -197,8 +225,8 @@ class Runner:
             raise
         except OSError as error:
             self.fail(explain(error))
-        except KeyboardInterrupt:
-            self.warn("canceled\n")
+        except KeyboardInterrupt as interrupt:
+            self.warn("\n".join(getattr(interrupt, "__notes__", ["canceled"])) + "\n")
             if not self.interactive:
                 raise Failed from None
         if self.timing:
@@ -231,7 +259,9 @@ class Runner:
             for chunk in self.conn.copy_out(sql):
                 self.display.write(chunk.decode(errors="surrogateescape"))
         else:
-            self._show(self.conn.execute(sql), take_rows)
+            cursor = self.conn.execute(sql)
+            self._announce_new_session()
+            self._show(cursor, take_rows)
 
     def _show(self, cursor: Cursor, take_rows: Callable[[Cursor], None]) -> None:
         more: bool | None = True
