@@ -60,6 +60,7 @@ from txndb.sql.ddl.relations.create import (
 )
 from txndb.sql.ddl.relations.exclusions import test_exclusions
 from txndb.sql.ddl.relations.indexes import classes_after
+from txndb.sql.ddl.relations.repeated_keys import without_repeated_keys
 from txndb.sql.ddl.relations.sequences import alter_owned, restart_new
 from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.executor.table import Row
@@ -112,7 +113,7 @@ async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> 
         await refuse_nulls(c, changed if column.is_computed_on_read else table, column)
     if default is not None and each:
         changed = await rewrite_with_values(c, table, changed, {column.position: default})
-    for constraint in table_constraints(definition):
+    for constraint in without_repeated_keys(table_constraints(definition)):
         c.apply([changed])
         changed = await add_constraint(c, changed, ast.AddConstraint(constraint=constraint))
     return changed

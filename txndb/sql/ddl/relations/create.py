@@ -43,6 +43,7 @@ from txndb.sql.ddl.partitioning.attach import join_parents, named_parents
 from txndb.sql.ddl.partitioning.keys import partitioned
 from txndb.sql.ddl.partitioning.merge_attributes import merged_columns
 from txndb.sql.ddl.placement.colocation import in_first_tablespace, interleaved
+from txndb.sql.ddl.relations.repeated_keys import without_repeated_keys
 from txndb.sql.ddl.relations.sequences import LIMITS, restart_new, with_options
 from txndb.sql.ddl.relations.statistics import copy_statistics
 from txndb.sql.ddl.temporary import schema_for
@@ -346,7 +347,9 @@ def make_column(
 def _constraints_as_written(node: ast.CreateTable) -> list[ast.Constraint]:
     """Return the constraints of a table and of its columns in the order that decides their generated names."""
     of_columns = (one for column in node.columns for one in table_constraints(column))
-    return sorted((*of_columns, *node.constraints), key=lambda one: (not one.pos, one.pos))
+    return without_repeated_keys(
+        sorted((*of_columns, *node.constraints), key=lambda one: (not one.pos, one.pos))
+    )
 
 
 def table_constraints(definition: ast.ColumnDef) -> Iterator[ast.Constraint]:

@@ -24,6 +24,7 @@ from txndb.sql.ddl.relations.create import (
     second_primary_key,
 )
 from txndb.sql.ddl.relations.indexes import create_index, without_class
+from txndb.sql.ddl.relations.repeated_keys import without_repeated_keys
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.exclusion import Exclusion
 from txndb.sql.executor.spill.sizes import rows_bytes
@@ -45,7 +46,9 @@ async def create_table_with_exclusions(c: DdlContext, node: ast.CreateTable) -> 
     ]
     others = tuple(one for one in node.constraints if not any(one is other for other in later))
     tag = await create_table(c, replace(node, constraints=others))
-    for one in sorted(later, key=lambda constraint: isinstance(constraint, ast.ForeignKey)):
+    for one in sorted(
+        without_repeated_keys(later), key=lambda constraint: isinstance(constraint, ast.ForeignKey)
+    ):
         for old, made in c.changes_since(before):
             if isinstance(made, TableDesc) and old is None:
                 c.apply([await _add_later(c, made, one)])
