@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from tests.support.sql.harness import Database, error_of, rows, run_async
+import pytest
+
+from tests.support.sql.harness import Database, error_of, new_session, rows, run_async
 from txndb.sql.types import tid
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import TID
@@ -124,3 +126,28 @@ def test_hashed_ctid_survives_a_client_that_reads_its_block_and_offset_as_signed
         ctid = tid.usual_ctid(tid.KeySpace(100), (key,))
         block, offset = divmod(ctid, 2**16)
         assert offset < 2**15 and text_parser(TID)(f"({block - 2**32},{offset})", EvalContext()) == ctid
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT max(xmin::text::bigint) FROM t",
+        "SELECT * FROM t WHERE xmin::text::bigint > 5",
+        "SELECT * FROM t WHERE xmin::varchar::bigint % 1000 BETWEEN 1 AND 5",
+        "SELECT * FROM t ORDER BY xmin::text::bigint DESC LIMIT 1",
+        "SELECT rank() OVER (ORDER BY xmin::text::int) FROM t",
+        "SELECT * FROM versions WHERE version >= 5",
+        "WITH w AS MATERIALIZED (TABLE versions UNION ALL SELECT 1) SELECT greatest(version, 1) FROM w",
+        "DELETE FROM t WHERE xmin::text::bigint < 5",
+    ],
+)
+def test_ordering_by_xmin_is_refused_but_equality_works(query):
+    async def check():
+        session = await new_session()
+        await rows(session, "CREATE TABLE t AS SELECT 1 AS n")
+        await rows(session, "CREATE VIEW versions AS SELECT xmin::text::bigint AS version FROM t")
+        assert (await error_of(session, query)).code == "0A000"
+        equal = "SELECT max(n) FROM t, versions WHERE xmin::text::bigint = version AND n > 0 HAVING count(xmin) > 0"
+        assert await rows(session, equal) == [(1,)]
+
+    run_async(check())

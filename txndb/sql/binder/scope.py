@@ -188,6 +188,8 @@ class BindContext:
     """The times of the AS OF SYSTEM TIME clauses that have been bound."""
     bound_lists: frozenset[RowList] = frozenset()
     """Those of `row_lists` that have been bound."""
+    names_xmin = False
+    """Whether the statement names a column `xmin`, whose uses must then be checked."""
     cluster_version: int = BINARY_VERSION
     """The cluster version, if this context binds the definitions of a DDL statement."""
     cursor_query: ast.Query | None = None

@@ -19,6 +19,7 @@ from txndb.sql.binder.modify.merge import bind_merge
 from txndb.sql.binder.query.from_clause import check_unreferenced_ctes
 from txndb.sql.binder.query.inheritance import is_append_rel
 from txndb.sql.binder.query.queries import QueryBinder
+from txndb.sql.binder.query.xmin_order import refuse_order_by_xmin
 from txndb.sql.binder.scalar.calls import bind_routine, has_side_effects
 from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows
 from txndb.sql.binder.scalar.void_params import untype_void_params
@@ -296,11 +297,17 @@ def _bind_query(bind_context: BindContext, node: ast.Query) -> Rewritten:
     return msgspec.structs.replace(query, cursor_locks=cursor.locks, recheck=recheck)
 
 
+def _rewritten(bind_context: BindContext, logical: Logical) -> Logical:
+    if bind_context.names_xmin:
+        refuse_order_by_xmin(logical)
+    return rewrite(logical, bind_context.info.planner_settings.disabled_rules)
+
+
 def _rewrite_query(
     bind_context: BindContext, logical: Logical, names: list[str], as_of: ast.Expr | None
 ) -> Rewritten:
     columns = logical.columns
-    logical = rewrite(logical, bind_context.info.planner_settings.disabled_rules)
+    logical = _rewritten(bind_context, logical)
     return Rewritten(
         lambda planner: compact(planner.choose(logical, ALL_ROWS), columns),
         output=output_columns(bind_context, names, columns[: len(names)]),
@@ -330,7 +337,7 @@ def output_columns(
 
 def _rewrite_dml(bind_context: BindContext, bound: BoundDml) -> Rewritten:
     rows = bound.input if bound.kind == StatementKind.INSERT else _without_unread_subqueries(bound)
-    logical = rewrite(rows, bind_context.info.planner_settings.disabled_rules)
+    logical = _rewritten(bind_context, rows)
     if bound.kind != StatementKind.INSERT:
         logical = transform_up(logical, partial(_with_whole_rows, bound.columns))
     inheritance = bind_child_tables(bind_context, bound) if is_append_rel(bound.table) else None

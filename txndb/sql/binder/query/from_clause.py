@@ -201,10 +201,12 @@ def _all_rows(binder: BindsQueries, item: ast.TableRef, scope: Scope) -> Logical
             for col in cols[len(names) :]
         )
         scope.marks.update((alias, col) for col in cols if not col.nullable)
-        # This relation is a table in PostgreSQL, so it has `xmin`.
+        # This relation is a table in PostgreSQL, so it has `xmin`. Schema browsers may order by it.
         if relation.columns and relation.columns[-1].name == TABLEOID:
             xmin = Case(
-                XID, ((IsTest(BOOL, cols[-1], "NULL", True), xmin_of(tuple(cols))),), Const(XID, None)
+                XID,
+                ((IsTest(BOOL, cols[-1], "NULL", True), xmin_of(tuple(cols), "catalog xmin")),),
+                Const(XID, None),
             )
             scope.columns.append(ScopeColumn("xmin", alias, xmin, starred=False, listed=False))
         return VirtualScan(tuple(cols), relation, alias)

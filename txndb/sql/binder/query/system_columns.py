@@ -128,8 +128,8 @@ def system_columns(
     ]
 
 
-def xmin_of(values: tuple[Expr, ...]) -> Expr:
-    return Call(XID, "xmin", values, _checksum, strict=False, volatility="s")
+def xmin_of(values: tuple[Expr, ...], name: str = "xmin") -> Expr:
+    return Call(XID, name, values, _checksum, strict=False, volatility="s")
 
 
 def _checksum(*values: Datum) -> int:

@@ -267,6 +267,7 @@ class ExprBinder:
     # --- names
 
     def _column(self, node: ast.ColumnRef) -> Expr:
+        self.st.names_xmin |= node.parts[-1] == "xmin"
         try:
             return self._named_value(node)
         except SqlError as error:
