@@ -44,8 +44,21 @@ def test_another_node_reads_the_data_and_the_catalog_of_an_exported_snapshot() -
     world.execute(exporter, "COMMIT")
     assert world.execute(importer, "TABLE t") == [(1, 10)]
     assert sqlstate_of(world, world.connect(3), *importing) == "42704"
-    world.execute(exporter, "BEGIN", *[EXPORT] * EXPORTED_SNAPSHOTS_MAX)
+    world.execute(exporter, "BEGIN ISOLATION LEVEL READ COMMITTED", *[EXPORT] * EXPORTED_SNAPSHOTS_MAX)
     assert sqlstate_of(world, exporter, EXPORT) == "54000"
+
+
+def test_serializable_exporter_reads_what_its_importers_read_or_cannot_export() -> None:
+    world = leased()
+    exporter, importer = world.connect(1), world.connect(2)
+    world.at(1, "CREATE TABLE unread AS SELECT 1 AS n")
+    [(name,)] = world.execute(exporter, "BEGIN ISOLATION LEVEL REPEATABLE READ", "TABLE t", EXPORT)
+    world.at(3, "UPDATE t SET v = 11", "INSERT INTO unread VALUES (2)")
+    world.execute(importer, "BEGIN", f"SET TRANSACTION SNAPSHOT '{name}'")
+    for session in (exporter, importer):
+        assert world.execute(session, "SELECT v, n FROM t, unread") == [(10, 1)]
+    assert sqlstate_of(world, exporter, "DELETE FROM t") == "25006"
+    assert sqlstate_of(world, world.connect(3), "BEGIN", "DELETE FROM t", EXPORT) == "0A000"
 
 
 def test_exported_snapshot_stays_readable_beyond_the_gc_ttl() -> None:

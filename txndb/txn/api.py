@@ -472,8 +472,8 @@ class Txn(ReadView, Protocol):
         """Keep the locks from now on, in order to write or to lock. Raise `RetryError` if it is too late for that."""
 
     @property
-    def has_yielded(self) -> bool:
-        """Whether the transaction has become a snapshot."""
+    def yield_ts(self) -> Timestamp:
+        """The timestamp at which the transaction has become a snapshot, or 0 if it has not."""
 
     def allow_reclaim(self) -> None:
         """Let the transaction's locks outlive their leaders (rule Y1). Call this before the first request."""

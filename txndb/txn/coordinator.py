@@ -254,8 +254,8 @@ class Transaction:
         attempt.yielding.forbid()
 
     @property
-    def has_yielded(self) -> bool:
-        return bool(self.attempt.yielding.read_ts)
+    def yield_ts(self) -> Timestamp:
+        return self.attempt.yielding.read_ts
 
     # --- writing
 

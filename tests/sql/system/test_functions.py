@@ -8,6 +8,7 @@ import asyncio
 
 import pytest
 
+from tests.support.cluster.lease_world import leased
 from tests.support.sql.sample_schema import SAMPLE, make_session, texts, value
 from txndb.errors import InternalError, TxndbError
 from txndb.sql.system.functions import size_text
@@ -323,3 +324,14 @@ def test_pg_type_lists_a_type_of_an_uninstalled_extension_only_while_a_column_us
         assert await value(session, probe) == "(0,)"
 
     asyncio.run(run())
+
+
+def test_transactions_that_begin_at_the_same_moment_have_different_numbers() -> None:
+    world = leased()
+    sessions = [world.connect(node) for node in (1, 1, 2, 3)]
+    for session in sessions:
+        world.execute(session, "SELECT txid_current()")
+    for node in (1, 2, 3):
+        world.node(node).sql.services.wall_us = lambda: 1_900_000_000_000_000
+    numbers = {world.execute(session, "SELECT txid_current()")[0] for session in sessions}
+    assert len(numbers) == len(sessions)

@@ -203,6 +203,7 @@ class Backend(msgspec.Struct, frozen=True, kw_only=True):
     identity: RoleSwitcher
     inbox: NotifyInbox
     locks: SessionLocks
+    new_transaction_number: Callable[[int], int]
     sessions: ClusterSessions
     statements: ClusterStatements
     storage: StorageSizes
@@ -248,8 +249,8 @@ class SessionInfo(msgspec.Struct):
     node_started_us: int = 0
     wall_us: Callable[[], int] = int
     connection: Connection = msgspec.field(default_factory=Connection)
-    numbered: int = 0
-    """The number that txid_current() last returned."""
+    numbered: tuple[int, int] = (0, 0)
+    """The start time and the number of the last transaction that has called txid_current()."""
     temporary: str = ""
     """The session's temporary schema, once it has created one."""
     parameters: SessionParameters | None = None

@@ -87,6 +87,7 @@ class SessionContext:
             identity=self.identity,
             inbox=self.inbox,
             locks=self.locks,
+            new_transaction_number=services.new_transaction_number,
             sessions=services.sessions,
             statements=services.statements,
             storage=services.statistics,

@@ -13,12 +13,12 @@ from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 
 
 def _number(env: EvalContext) -> int:
-    """Implement txid_current: return the transaction's start time in microseconds, so later ones get larger numbers.
-
-    The number is not a real transaction id.
-    """
-    number = session_of(env).info.numbered = env.now_us() + UNIX_EPOCH_US
-    return number
+    """Implement txid_current: return a unique number close to the transaction's start time in microseconds."""
+    info = session_of(env).info
+    start_us = env.now_us() + UNIX_EPOCH_US
+    if info.numbered[0] != start_us:
+        info.numbered = start_us, info.backend.new_transaction_number(start_us)
+    return info.numbered[1]
 
 
 def _assigned_number(env: EvalContext) -> int | None:
@@ -27,21 +27,15 @@ def _assigned_number(env: EvalContext) -> int | None:
     The number counts as assigned once the transaction has written something or has called txid_current.
     """
     info = session_of(env).info
-    number = env.now_us() + UNIX_EPOCH_US
     txn = info.running and info.running.txn
-    return number if info.numbered == number or (txn and txn.has_writes) else None
+    is_assigned = info.numbered[0] == env.now_us() + UNIX_EPOCH_US or (txn and txn.has_writes)
+    return _number(env) if is_assigned else None
 
 
 def _export_snapshot(context: CatalogContext) -> str:
-    info = context.info
     block = context.info.running
     assert block is not None
-    identifier = block.export_snapshot(info.backend_pid)
-    if block.explicit and block.locks_reads:
-        info.backend.locks.warn(
-            "only a READ ONLY transaction keeps reading at the snapshot that it has exported"
-        )
-    return identifier
+    return block.export_snapshot(context.info.backend_pid)
 
 
 def transaction_functions() -> Iterator[CatalogFunction]:

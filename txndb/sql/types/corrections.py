@@ -15,7 +15,7 @@ from txndb.primitives.datum import Datum
 
 
 class Correction(enum.IntEnum):
-    """Each is numbered by the cluster version that brought it."""
+    """Each is numbered by the cluster version that brought it. Version 23 also brought the last."""
 
     EXPRESSIONS = 17
     """Lazy quantifiers, SIMILAR in `substring`, `~<~` on `citext`, casts of nested arrays, `name(row)`, `to_char` of

@@ -10,6 +10,7 @@ from typing import Final
 import msgspec
 
 from txndb.errors import (
+    FeatureNotSupportedError,
     OutcomeUnknownError,
     QueryCanceledError,
     RetryError,
@@ -208,7 +209,7 @@ class Block:
     @property
     def has_yielded(self) -> bool:
         """Whether the transaction has released its locks, and continues as a snapshot."""
-        return self.txn is not None and self.txn.has_yielded
+        return self.txn is not None and self.txn.yield_ts != 0
 
     @property
     def is_sealed(self) -> bool:
@@ -324,12 +325,25 @@ class Block:
                 SqlState.PROGRAM_LIMIT_EXCEEDED,
                 f"a transaction may export at most {EXPORTED_SNAPSHOTS_MAX} snapshots",
             )
-        if self.txn is not None and self.txn.snapshot is not None:
+        if self.txn is not None and self.explicit and self.locks_reads:
+            snapshot_ts = self._become_snapshot(self.txn)
+        elif self.txn is not None and self.txn.snapshot is not None:
             snapshot_ts = self.txn.snapshot.timestamp
         else:
             snapshot_ts = (self.snapshot or kv.snapshot()).fix()
         shared[identifier := f"{process_id:08X}-{snapshot_ts:016X}-1"] = snapshot_ts
         return identifier
+
+    def _become_snapshot(self, txn: Txn) -> Timestamp:
+        """Make a serializable transaction read-only at a timestamp, so that it reads what its importers read (K10)."""
+        txn.yield_now()
+        if not txn.yield_ts:
+            raise FeatureNotSupportedError(
+                "a serializable transaction that writes or keeps its locks cannot export a snapshot",
+                hint="Begin the transaction with READ ONLY.",
+            )
+        self.writes_refused = True
+        return txn.yield_ts
 
     def count_rows(self, table_id: int, old: int, new: int) -> None:
         """Record row changes for the table's statistics: `old` rows deleted, `new` rows inserted or, if both are

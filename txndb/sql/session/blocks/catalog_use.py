@@ -145,7 +145,7 @@ class CatalogUse:
     @property
     def has_yielded(self) -> bool:
         """Whether the transaction has released its locks, so that its lease must stay at the version that it has."""
-        return self.txn is not None and self.txn.has_yielded
+        return self.txn is not None and self.txn.yield_ts != 0
 
     # --- taking and renewing the lease
 

@@ -257,7 +257,7 @@ class BackendStatus:
         """Return whether the open transaction has yielded, or does so after `txndb.reader_yield_after`."""
         block = self._open_block()
         txn = block.txn if block is not None else None
-        return txn is not None and (txn.has_yielded or txn.waits.yield_policy == YieldPolicy.AFTER_DELAY)
+        return txn is not None and (txn.yield_ts != 0 or txn.waits.yield_policy == YieldPolicy.AFTER_DELAY)
 
     def warn_caller(self, message: str, afterward: Callable[[], None]) -> None:
         """Send the caller a warning, unless the running statement has had it. `Caller` explains `afterward`."""

@@ -52,6 +52,8 @@ from txndb.sql.types.match_time import Worker
 from txndb.txn.api import KV, ProgramCompiler
 from txndb.txn.tracing import Span
 
+TRANSACTION_NUMBER_NODES: Final = 256
+"""Two nodes give out different numbers unless their ids differ by a multiple of this."""
 PROCESS_ID_NODES: Final = 1 << 11
 SYNTAX_CACHE_SIZE: Final = 512
 SYNTAX_TEXT_MAX: Final = 16 * 1024
@@ -238,6 +240,7 @@ class SqlServices:
         node restarted.
         """
         self.last_session = 0
+        self._last_transaction_number = 0
 
     def _register_functions(self) -> None:
         for function in (
@@ -277,6 +280,12 @@ class SqlServices:
             if self.last_session not in self._taken_sessions:
                 break
         return self.host.node % PROCESS_ID_NODES * (PROCESSES_MAX + 1) + self.last_session
+
+    def new_transaction_number(self, start_us: int) -> int:
+        """Return a number for `txid_current`: the first unused microsecond from the start that belongs to this node."""
+        floor = max(start_us, self._last_transaction_number + 1)
+        self._last_transaction_number = floor + (self.host.node - floor) % TRANSACTION_NUMBER_NODES
+        return self._last_transaction_number
 
     async def forget_outdated_plans(self, catalog: Catalog) -> None:
         """Forget the plans that are not valid in this catalog."""
