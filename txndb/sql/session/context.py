@@ -6,7 +6,7 @@ Settings are stored as text. `apply_settings` converts those that hot paths need
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 
 from txndb.errors import sql_error
@@ -96,6 +96,7 @@ class SessionContext:
         """The parameters that are reported to the client, by display name."""
         self.results = self.holdings.reservation(MemoryKind.RESULT)
         self.notices = Notices(self.holdings)
+        self.has_moved_older_cursor: Callable[[int], bool] = lambda moment: False
         self.timeouts = Timeouts(settings)
         self.logged_from_us = math.inf
         """The value of `log_min_duration_statement`."""

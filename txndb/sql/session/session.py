@@ -129,6 +129,7 @@ class Session:
         self.temporary = TemporaryTables(context.info, context.env, context.holdings, self.run_text)
         self.transactions.after_ddl = self.temporary.after_ddl
         context.info.cursors = self.queries.rows
+        context.has_moved_older_cursor = self.queries.has_moved_older_cursor
         context.info.prepared = self.prepared.rows
         context.locks.warn = partial(self.notice, "WARNING", SqlState.WARNING, may_refuse=True)
         context.info.parameters = FunctionParameters(self.transactions)

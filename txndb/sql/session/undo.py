@@ -1,13 +1,22 @@
 """Undoes what a statement has done to its session, so that it can run again.
 
 A statement runs again after a conflict (rules K6, K11), or after a shortcut has given it up. Its writes and
-settings are undone by the end of its transaction, or by a savepoint (`Execution`).
+settings are undone by the end of its transaction, or by a savepoint (`Execution`). Rows that its functions have
+fetched from an older cursor cannot be put back, nor can a released advisory lock be held again without a gap. Such a
+statement fails instead.
 """
 
 from __future__ import annotations
 
+from itertools import count
+from typing import Final
+
+from txndb.errors import RetryError
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.context import SessionContext
+
+next_moment: Final = count(1).__next__
+"""Returns rising numbers, which tell whether something has happened before or during a statement."""
 
 
 class StatementMark:
@@ -17,12 +26,20 @@ class StatementMark:
     then gets the same values from sequences until `release`, so that the shortcut leaves no gaps.
     """
 
-    __slots__ = ("_advisory_counts", "_context", "_drawn_count", "notice_position", "owns_recording")
+    __slots__ = (
+        "_advisory_counts",
+        "_context",
+        "_drawn_count",
+        "_moment",
+        "notice_position",
+        "owns_recording",
+    )
 
     def __init__(self, context: SessionContext, shortcut_plan: Plan | None = None) -> None:
         self._context = context
         self.notice_position = context.notices.position
         self._advisory_counts = context.locks.session_counts() if shortcut_plan is None else None
+        self._moment = next_moment() if shortcut_plan is None else 0
         self._drawn_count: int | None = None
         """How many sequence values had been recorded, or None if the statement's values are not repeated."""
         self.owns_recording = False
@@ -39,10 +56,21 @@ class StatementMark:
             self._context.sequences.rewind(self._drawn_count)
 
     async def undo(self) -> None:
-        """Drop the statement's notices, and release the session-level advisory locks that it has taken."""
+        """Drop the statement's notices, and release the session-level advisory locks that it has taken.
+
+        Raise 40001 if it cannot run again.
+        """
         self.undo_in_memory()
-        if self._advisory_counts is not None:
-            await self._context.locks.restore_session_counts(self._advisory_counts)
+        if self._advisory_counts is None:
+            return
+        locks = self._context.locks
+        await locks.restore_session_counts(self._advisory_counts)
+        has_unlocked = self._advisory_counts.keys() - locks.session_counts().keys()
+        if has_unlocked or self._context.has_moved_older_cursor(self._moment):
+            raise RetryError(
+                "could not serialize access: the statement has met a conflict, and cannot start again",
+                detail=f"It has {'released an advisory lock' if has_unlocked else 'moved a cursor'}.",
+            )
 
     def release(self) -> None:
         """Note that the statement will not run again."""

@@ -41,6 +41,7 @@ from txndb.sql.plan.row_sources import RowKey, StoredKeys
 from txndb.sql.session.api import ColumnInfo, Result
 from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.queries.streams import LockingStream, close_stream, wanting
+from txndb.sql.session.undo import next_moment
 
 Row = tuple[Datum, ...]
 READ_AHEAD_ROWS: Final = 1000
@@ -78,6 +79,8 @@ class Cursor(msgspec.Struct, eq=False):
     text: str = ""
     created_us: int = 0
     position: int = 0
+    opened_at: int = msgspec.field(default_factory=next_moment)
+    moved_at: int = 0
     first: int = 1
     key_log: KeyLog | None = None
     """This is set if the rows end with hidden keys, for WHERE CURRENT OF."""
@@ -141,6 +144,7 @@ class Cursor(msgspec.Struct, eq=False):
         return numbers
 
     async def _move(self, node: ast.FetchCursor) -> range:
+        self.moved_at = next_moment()
         self._drop_passed_rows()
         left = self._current_row()
         numbers = await self._move_as_asked(node)

@@ -43,6 +43,10 @@ class OpenQueries:
                 portal.buffer = []
         return self.portals.get(name)
 
+    def has_moved_older_cursor(self, moment: int) -> bool:
+        """Return whether a cursor that was open at a moment (`next_moment`) has been moved since."""
+        return any(cursor.opened_at < moment < cursor.moved_at for cursor in self.cursors.values())
+
     @property
     def any_unfinished(self) -> bool:
         """Whether a cursor or a readable portal is open. Its query may have locked rows that it has not
