@@ -3,6 +3,7 @@
 import pytest
 
 from tests.support.cluster.clients import OK, WAITS, Client
+from tests.support.cluster.lease_world import leased
 
 WRITE = "UPDATE t SET v = v + 1 WHERE k = 1"
 OTHER_WRITE = "UPDATE t SET v = v + 1 WHERE k = 2"
@@ -331,3 +332,19 @@ def test_idle_reader_does_not_keep_the_writers_of_a_rewritten_table_waiting(worl
     assert migration.send(REWRITE) == WAITS
     assert writer.send(WRITE, within_s=1) == migration.outcome() == OK
     assert reader.do("SELECT sum(v) FROM t") == [(61,)]
+
+
+@pytest.mark.parametrize("level", ["READ COMMITTED", "SERIALIZABLE"])
+@pytest.mark.parametrize("away", ["RENAME TO old", "SET SCHEMA archive"])
+def test_write_during_a_swap_of_tables_lands_in_the_new_table(away, level):
+    world = leased()
+    world.at(1, "CREATE TABLE new (LIKE t INCLUDING ALL)", "CREATE SCHEMA archive")
+    migration, writer = world.connect(1), world.connect(2)
+    world.execute(migration, "BEGIN ISOLATION LEVEL READ COMMITTED", f"ALTER TABLE t {away}")
+    world.execute(writer, f"SET default_transaction_isolation = '{level}'")
+    inserting = world.start(writer.execute("INSERT INTO t VALUES (2, 20)"))
+    world.wait(3)
+    assert not inserting.done()
+    world.execute(migration, "ALTER TABLE new RENAME TO t", "COMMIT")
+    world.finish(inserting)
+    assert world.at(3, "TABLE t") == [(2, 20)]

@@ -95,10 +95,13 @@ async def _ddl_in_block(
 ) -> Result:
     """Run a DDL statement inside an open transaction.
 
-    Where reads take no locks, TRUNCATE and DROP also lock the rows that they discard (see `lock_discarded_rows`).
+    Where reads take no locks, TRUNCATE, DROP and RENAME also lock the table's rows (see `lock_discarded_rows`).
     """
     read_mode = block.state.read_mode
-    discards_rows = read_mode is not ReadMode.SERIALIZABLE and isinstance(node, ast.Truncate | ast.Drop)
+    steps = node.actions if isinstance(node, ast.AlterTable) else (node,)
+    discards_rows = read_mode is not ReadMode.SERIALIZABLE and any(
+        isinstance(step, ast.Truncate | ast.Drop | ast.Rename | ast.RenameTable) for step in steps
+    )
     catalog_use = block.catalog_use
     outcome = await ddl_in(session, node, source, block, params)
     before = outcome.before

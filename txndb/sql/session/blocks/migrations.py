@@ -132,21 +132,25 @@ def is_uncommitted(committed: Catalog, own: Catalog, table: TableDesc, foreign_k
 
 
 def discarded_tables(old: Catalog, new: Catalog) -> list[TableDesc]:
-    """Return the permanent tables that a statement has truncated or dropped, as they were."""
+    """Return the permanent tables that a statement has truncated, dropped or renamed, as they were."""
     return [
         before
         for before, after in new.changes_since(old)
         if isinstance(before, TableDesc)
         and not old.tracking(None).is_temporary(before)
-        and (not isinstance(after, TableDesc) or after.primary.id != before.primary.id)
+        and (not isinstance(after, TableDesc) or _where_rows_are(after) != _where_rows_are(before))
     ]
 
 
-async def lock_discarded_rows(txn: Txn, tables: list[TableDesc]) -> None:
-    """Lock all rows of the tables that a statement has truncated or dropped, to block their writers.
+def _where_rows_are(table: TableDesc) -> tuple[int, str, int]:
+    return table.schema_id, table.name, table.primary.id
 
-    The transaction may go on to refill such a table from a snapshot of other tables. Without the lock, rows that were
-    written after that snapshot would be discarded and not replaced.
+
+async def lock_discarded_rows(txn: Txn, tables: list[TableDesc]) -> None:
+    """Lock all rows of the tables that a statement has truncated, dropped or renamed, to block their writers.
+
+    The transaction may go on to fill the table that gets the name from a snapshot of other tables. Without the lock,
+    rows that were written after that snapshot would be discarded and not replaced.
     """
     for table in tables:
         for start, end in table.row_location.spans:
