@@ -1,9 +1,9 @@
 """Name resolution for the members of extensions: their functions, operators, types and operator classes.
 
-A member belongs to the schema of its extension, where a user-defined object of the same name hides it. If that schema
-is not on the search path, an unqualified name still finds the member, after everything on the path. The members of an
-extension that is not installed count as being in `public`, but are also searched last. `pg_catalog.name` always finds
-the member.
+A member belongs to the schema of its extension, where a user-defined object of the same name hides it. Such an object
+can only stem from an earlier release (`txndb.sql.ddl.objects.extension_names`). If that schema is not on the search
+path, an unqualified name still finds the member, after everything on the path. The members of an extension that is not
+installed count as being in `public`, but are also searched last. `pg_catalog.name` always finds the member.
 """
 
 from __future__ import annotations

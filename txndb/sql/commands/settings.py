@@ -154,13 +154,18 @@ async def alter_settings(
         c = await ddl_context(session, used, tag, attempt)
         await store_template(c, node.database or "")
         owner, role_id = _owner(c, node)
-        fixed = set() if c.acl_checker.superuser else set(GUARDED) - {ROLE}
-        if name and name.lower() in {*fixed, AUTHORIZATION}:
+
+        def is_fixed(key: str) -> bool:
+            """Policies often rely on a custom setting, so its default is as protected as a superuser's parameter."""
+            is_custom = "." in key and key not in SETTINGS
+            return not c.acl_checker.superuser and (is_custom or (key in GUARDED and key != ROLE))
+
+        if name and (is_fixed(name.lower()) or name.lower() == AUTHORIZATION):
             raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f'permission denied to set parameter "{name}"')
         kept = [
             s
             for s in owner.settings
-            if s.role_id != role_id or (s.name != name.lower() if name else s.name in fixed)
+            if s.role_id != role_id or (s.name != name.lower() if name else is_fixed(s.name))
         ]
         if name is not None and value is not None:
             checked = session.context.settings.check(name, value)

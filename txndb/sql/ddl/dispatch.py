@@ -30,6 +30,7 @@ from txndb.sql.ddl.index_data.backfill import check_entries_stay
 from txndb.sql.ddl.integrity.not_nulls import check_not_nulls
 from txndb.sql.ddl.lookup import must_own_named
 from txndb.sql.ddl.objects import collations, databases, extension_scripts, extensions, text_search, types
+from txndb.sql.ddl.objects.extension_names import check_member_names
 from txndb.sql.ddl.part_oids import assign_part_oids
 from txndb.sql.ddl.partitioning.keys import check_partition_key_types
 from txndb.sql.ddl.placement import tablespaces
@@ -214,6 +215,7 @@ async def _update_dependents(c: DdlContext, before: Catalog, node: ast.Statement
                 raise sql_error(SqlState.DUPLICATE_OBJECT, f'type "{made.name}" already exists')
     cascade = any(getattr(part, "cascade", False) for part in (node, *getattr(node, "actions", ())))
     extension_scripts.check_members_stay(c, before)
+    check_member_names(c, before)
     sync_composite_fields(c, before)
     owners.propagate_owners(c, before)
     await follow_parents(c, before, node, cascade=cascade)
