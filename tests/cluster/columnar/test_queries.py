@@ -1,6 +1,8 @@
 """Routing of queries to columnar copies, and fallback when a copy cannot answer (rules V3 to V6)."""
 
 import json
+import tomllib
+from pathlib import Path
 
 import pytest
 
@@ -184,13 +186,23 @@ def test_query_falls_back_to_the_row_engine_when_duckdb_is_busy(monkeypatch):
     assert outcome(world, connection, TOTAL) == "DuckDB is busy with other queries"
 
 
+def test_untested_version_of_duckdb_is_not_used(monkeypatch):
+    extra = " ".join(
+        tomllib.loads(Path("pyproject.toml").read_text())["project"]["optional-dependencies"]["columns"]
+    )
+    assert all(one in extra for one in dispatch.TESTED_DUCKDB_VERSIONS)
+    assert dispatch.is_installed.__wrapped__()
+    monkeypatch.setattr(dispatch, "version", lambda name: "1.4.0")
+    assert not dispatch.is_installed.__wrapped__()
+
+
 def test_explain_reports_missing_duckdb(monkeypatch):
     world = with_table(started=1)
     monkeypatch.setattr(dispatch, "is_installed", lambda: False)
     connection = forced(world)
-    assert ("  Columnar Not Used: the extra txndb[columns] is not installed",) in world.execute(
-        connection, f"EXPLAIN {TOTAL}"
-    )
+    assert (
+        "  Columnar Not Used: the extra txndb[columns] is not installed, with its version of DuckDB",
+    ) in world.execute(connection, f"EXPLAIN {TOTAL}")
     assert len(world.execute(connection, TOTAL)) == 2
 
 

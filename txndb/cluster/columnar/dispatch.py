@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cache
+from importlib.metadata import version
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -51,11 +52,13 @@ EXCHANGE_FACTOR: Final = 2.0
 WORKER_US: Final = 10_000
 """A query gets one worker for its hash partitions for this much estimated work."""
 WORKERS_MAX: Final = 32
+TESTED_DUCKDB_VERSIONS: Final = ("1.5.5", "1.5.6", "2.0.1")
 
 
 @cache
 def is_installed() -> bool:
-    return find_spec("duckdb") is not None and find_spec("pyarrow") is not None
+    """Return whether the extra `columns` is there. Any other DuckDB, as of the user's own, is untested (rule V7)."""
+    return all(map(find_spec, ("duckdb", "pyarrow"))) and version("duckdb") in TESTED_DUCKDB_VERSIONS
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True):
@@ -81,7 +84,7 @@ class ClusterCopies(ColumnarCopies):
 
     def obstacle(self) -> str:
         if not is_installed():
-            return "the extra txndb[columns] is not installed"
+            return "the extra txndb[columns] is not installed, with its version of DuckDB"
         if self.copies.is_stopping:
             return "the node is stopping"
         if self.node.memory.working_bytes < WORKING_BYTES_MIN:

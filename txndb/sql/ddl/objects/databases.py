@@ -198,9 +198,7 @@ def _with_locale(c: DdlContext, database: DatabaseDesc, given: dict[str, str]) -
     if name_in_builtin := _builtin_locale_of(given):
         database = record(database, datlocprovider="b", daticulocale=name_in_builtin)
         locale = ""
-    if locale and not is_icu and not icu.is_installed():
-        c.warn(warning("definitions", "locale", f'locale "{collate}"'))
-    elif locale:
+    if locale:
         with_rules = icu.with_rules(locale, given.get("icu_rules"))
         database = replace(database, collation=replace(DEFAULT, locale=with_rules))
     if is_icu:

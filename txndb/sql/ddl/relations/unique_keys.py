@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
+from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import INDEX_COMMENT, IndexDesc, TableDesc, is_rowid
 from txndb.sql.ddl.context import DdlContext
@@ -63,8 +63,10 @@ async def add_unique(c: DdlContext, table: TableDesc, node: ast.Unique) -> Table
     if not index.deferral:
         return table.with_index(index)
     if needed_by := _foreign_key_without_index(c, table.with_index(index)):
-        c.warn(f'constraint "{index.name}" is not deferrable, because {needed_by} needs its index')
-        return table.with_index(with_deferral(index, ""))
+        raise FeatureNotSupportedError(
+            f'constraint "{index.name}" cannot be deferrable, because {needed_by} needs its index',
+            hint="Create a second index for the constraint.",
+        )
     # Rows are not identified by a key that may have duplicates.
     index = record(index, indisreplident=None)
     table = table.with_index(index)
