@@ -481,3 +481,51 @@ def test_health_check_of_every_node_names_a_generated_column_until_it_is_defined
     world.at(1, "ALTER TABLE t ALTER g SET EXPRESSION AS (10.0 ^ n)")
     world.wait(20)
     assert not any(world.node(number).health.warnings() for number in (1, 2, 3))
+
+
+def changelog_query(heading):
+    section = Path("CHANGELOG.md").read_text("utf-8").partition(f"### {heading}\n")[2]
+    return section.partition("```sql\n")[2].partition("```")[0]
+
+
+def test_changelog_lists_the_paths_and_routines_that_need_attention():
+    async def check():
+        session = await Database().session()
+        await run(
+            session,
+            """CREATE ROLE faulty; ALTER ROLE faulty SET search_path = x, 'a, b';
+            CREATE ROLE fine; ALTER ROLE fine SET search_path = "A", "B", b;
+            CREATE FUNCTION indexed(n int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT n';
+            CREATE FUNCTION viewed() RETURNS int LANGUAGE sql AS 'SELECT 1';
+            CREATE FUNCTION pathed(n int) RETURNS int IMMUTABLE SET search_path = public LANGUAGE sql AS 'SELECT n';
+            CREATE TABLE t (n int); CREATE INDEX ON t (indexed(n), pathed(n));
+            CREATE MATERIALIZED VIEW m AS SELECT viewed()""",
+        )
+        paths = await rows(session, changelog_query("Search paths that change their meaning"))
+        assert [owner for owner, _ in paths] == ["role faulty in database 0"]
+        routines = changelog_query("Routines that maintenance runs").replace(
+            "regprocedure", "regprocedure::text"
+        )
+        assert sorted(await rows(session, routines)) == [("indexed(integer)",), ("viewed()",)]
+
+    run_async(check())
+
+
+def test_index_on_a_column_with_a_collation_keeps_its_keys_until_the_job_rebuilds_it():
+    script = """CREATE TABLE t (word text COLLATE "tr-x-icu", code text COLLATE "C");
+        CREATE FUNCTION shout(s text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN upper(s); END';
+        CREATE UNIQUE INDEX ON t (lower(code)); CREATE INDEX ON t (shout(word)); INSERT INTO t VALUES ('i', 'É')"""
+
+    async def check():
+        database = await old_database(22, script)
+        session = await database.session()
+        assert (await error_of(session, "INSERT INTO t VALUES ('x', 'é')")).code == "23505"
+        assert await rows(session, "SELECT count(*) FROM t WHERE lower(code) = 'É'") == [(1,)]
+        assert await rows(session, "INSPECT TABLE t") == []
+        await database.upgrade(BINARY_VERSION)
+        assert await correct(database) == {}
+        await rows(session, "INSERT INTO t VALUES ('x', 'é')")
+        assert await rows(session, "SELECT count(*) FROM t WHERE shout(word) = 'İ'") == [(1,)]
+        assert await rows(session, "INSPECT TABLE t") == []
+
+    run_async(check())

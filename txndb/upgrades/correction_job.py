@@ -138,7 +138,9 @@ async def _correct_in_session(
 
 @contextmanager
 def _maintaining(c: DdlContext, table: TableDesc, search_path: str) -> Iterator[None]:
-    with routines_of(c.env).call_stack.settings([("search_path", search_path)]), c.maintaining(table):
+    calls = routines_of(c.env).call_stack
+    calls.maintenance_path = search_path
+    with c.maintaining(table), calls.with_maintenance_path():
         yield
 
 

@@ -16,6 +16,7 @@ from txndb.upgrades.colliding_oids import OidRepair
 from txndb.upgrades.maintenance import change_catalog
 from txndb.upgrades.named_constants import follow_renames
 from txndb.upgrades.outdated import Findings, Outdated, Survey
+from txndb.upgrades.unquoted_paths import with_quoted_paths
 
 ROUND_US: Final = 3_000_000
 """The least pause between two surveys of the catalog."""
@@ -42,7 +43,7 @@ class Upgrades:
         self._is_running = False
 
     async def resolve(self, loaded: Catalog, known: Catalog | None = None) -> Catalog:
-        return await texts.resolve_catalog(self._services.virtual, loaded, known)
+        return await texts.resolve_catalog(self._services.virtual, with_quoted_paths(loaded, known), known)
 
     def after_ddl(self, c: DdlContext, before: Catalog) -> None:
         follow_renames(c, before)

@@ -49,10 +49,7 @@ def test_database_connection_limits_are_enforced():
         ("CREATE DATABASE x TEMPLATE template0 ENCODING 'LATIN1'", "every database uses UTF8"),
         ("CREATE DATABASE x LOCALE 'de_DE.UTF-8'", "text is compared by code point"),
         ("CREATE DATABASE x OID 20000", "the database gets the next free oid"),
-        ("SET lc_monetary = 'de_DE.UTF-8'", "values are formatted as in the C locale"),
-        ("ALTER ROLE root SET lc_time = 'de_DE'", "values are formatted as in the C locale"),
         ("CREATE DATABASE x ENCODING 'UTF8' LOCALE 'C.UTF-8'", ""),
-        ("SET lc_monetary = 'C'", ""),
     ],
 )
 def test_accepted_but_ignored_option_produces_a_warning(sql, reason, monkeypatch):

@@ -1,13 +1,14 @@
-"""`search_path` is a list of identifiers wherever it is set, and falls back to a schema's name as it was written."""
+"""`search_path` is a list of identifiers wherever it is set, and maintenance does not follow it."""
 
 from __future__ import annotations
 
-import msgspec
 import pytest
+from msgspec.structs import replace
 
-from tests.support.sql.harness import Database, outcome, rows, run_async
+from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.server.config import parse_settings
 from txndb.server.pg.startup import session_options
+from txndb.sql.catalog.descriptors import Setting
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
 from txndb.sql.startup import open_maintenance_session, open_session
@@ -32,15 +33,10 @@ async def database_with(*schemas: str) -> tuple[Database, Session]:
     return database, admin
 
 
-def warnings_of(session: Session) -> list[str]:
-    return [notice.message for notice in session.notices if notice.severity == "WARNING"]
-
-
-@pytest.mark.parametrize("schema", ["acme", "Acme"])
 @pytest.mark.parametrize("way", ["parameter", "options", "flag", "set_config", "job"])
-def test_unquoted_name_finds_the_folded_schema_or_else_the_one_as_written(way: str, schema: str) -> None:
+def test_unquoted_name_is_folded(way: str) -> None:
     async def check() -> None:
-        database, _ = await database_with(schema)
+        database, _ = await database_with("Acme", "acme")
         startup = {
             "parameter": {"search_path": "Acme, public"},
             "options": {"options": r"-c search_path=Acme,\ public"},
@@ -55,52 +51,7 @@ def test_unquoted_name_finds_the_folded_schema_or_else_the_one_as_written(way: s
         if way == "set_config":
             await rows(session, "SELECT set_config('search_path', 'Acme, public', false)")
         assert await rows(session, "SHOW search_path") == [("Acme, public",)]
-        assert [await tenant_of(session) for _ in range(3)] == [schema] * 3
-        assert await rows(session, "SELECT current_schemas(false)") == [([schema, "public"],)]
-        assert len(warnings_of(session)) == (schema == "Acme")
-
-    run_async(check())
-
-
-def test_fallback_follows_the_schemas_that_other_sessions_create_and_drop() -> None:
-    async def check() -> None:
-        database, admin = await database_with()
-        session = await open_session(database.services, "root", "defaultdb", {"search_path": "Acme, public"})
-        await rows(session, "PREPARE owner AS SELECT owner FROM invoice")
-
-        async def expect(schema: str) -> None:
-            assert await rows(session, "EXECUTE owner") == [(schema,)]
-            assert [await tenant_of(session) for _ in range(2)] == [schema] * 2
-
-        await expect("public")
-        assert warnings_of(session) == []
-        await create_tenant(admin, "Acme")
-        await expect("Acme")
-        assert warnings_of(session) == [
-            'schema "acme" does not exist, so search_path uses "Acme"; write that instead'
-        ]
-        await create_tenant(admin, "acme")
-        await expect("acme")
-        await rows(admin, "DROP TABLE acme.invoice")
-        await expect("public")
-        await rows(admin, "DROP SCHEMA acme")
-        await expect("Acme")
-
-    run_async(check())
-
-
-def test_fallback_applies_to_utility_statements_and_to_schemas_of_the_same_transaction() -> None:
-    async def check() -> None:
-        database, admin = await database_with()
-        session = await open_session(database.services, "root", "defaultdb", {"search_path": "Acme"})
-        await create_tenant(admin, "Acme")
-        assert not (await outcome(session, "ANALYZE invoice")).error
-        await rows(session, "BEGIN")
-        await create_tenant(session, "acme")
         assert await tenant_of(session) == "acme"
-        await rows(session, "ROLLBACK")
-        await rows(session, "CREATE TABLE made ()")
-        assert await rows(admin, "SELECT schemaname FROM pg_tables WHERE tablename = 'made'") == [("Acme",)]
 
     run_async(check())
 
@@ -118,46 +69,75 @@ def test_settings_of_roles_and_databases_keep_names_with_commas_and_quotes() -> 
     run_async(check())
 
 
-@pytest.mark.parametrize(
-    ("statement", "schema"),
-    [
-        ("SET search_path = 'acme, public'", "acme"),
-        ("SET search_path = 'nosuch,acme', public", "acme"),
-        ("""SET search_path = '"$user", "My Tenant", public'""", "My Tenant"),
-        ("""SET search_path = '"acme"', public""", "acme"),
-        ("SELECT set_config('search_path', 'My Tenant, public', false)", "My Tenant"),
-        ("SELECT set_config('search_path', 'Acme,,public,', false)", "acme"),
-    ],
-)
-def test_lists_that_only_earlier_releases_read_correctly_work_with_a_warning(
-    statement: str, schema: str
-) -> None:
+@pytest.mark.parametrize("stored", ["My Tenant,, public", "Acme, public", '"$user", Acme'])
+def test_unquoted_path_that_an_early_release_stored_keeps_its_meaning(stored: str) -> None:
     async def check() -> None:
-        _, session = await database_with("acme", "My Tenant")
-        await rows(session, statement)
-        assert [await tenant_of(session) for _ in range(2)] == [schema] * 2
-        warnings = warnings_of(session)
-        assert 0 < len(warnings) == len(set(warnings))
-
-    run_async(check())
-
-
-def test_malformed_list_that_an_earlier_release_stored_keeps_its_meaning() -> None:
-    async def check() -> None:
-        database, admin = await database_with("My Tenant")
-        stored = "My Tenant,, public"
-        job_session = await open_maintenance_session(database.services, "job", search_path=stored)
-        assert await tenant_of(job_session) == "My Tenant"
+        schema = "Acme" if "Acme" in stored else "My Tenant"
+        database, admin = await database_with(schema)
         await rows(admin, "CREATE FUNCTION tenant() RETURNS text LANGUAGE sql AS 'SELECT owner FROM invoice'")
         [(oid,)] = await rows(admin, "SELECT oid FROM pg_proc WHERE proname = 'tenant'")
 
         async def store(block) -> None:
             context = await ddl_context(admin, block, "DDL")
-            function = context.catalog.by_id(oid)
-            context.apply([msgspec.structs.replace(function, settings=(("search_path", stored),))])
+            function = context.catalog.by_id(oid).with_corrections(0)
+            context.apply([replace(function, settings=(("search_path", stored),))])
+            context.apply([replace(context.database, settings=(Setting("search_path", stored),))])
             block.catalog_use.set_catalog(context.catalog)
 
         await admin.transactions.autocommit(store)
-        assert await rows(admin, "SELECT tenant()") == [("My Tenant",)]
+        assert await rows(admin, "SELECT public.tenant()") == [(schema,)]
+        assert await tenant_of(await database.session()) == schema
+
+    run_async(check())
+
+
+MAINTAINED = """
+    CREATE TABLE salaries AS SELECT 7 AS amount;
+    CREATE FUNCTION rate() RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT 1';
+    CREATE TABLE rates AS SELECT 1 AS rate;
+    CREATE FUNCTION calls(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN rate(); END';
+    CREATE FUNCTION reads() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT rate FROM rates); END';
+    CREATE MATERIALIZED VIEW by_call AS SELECT calls(1) WITH NO DATA;
+    CREATE MATERIALIZED VIEW by_table AS SELECT reads() WITH NO DATA;
+    CREATE TABLE indexed (n int); CREATE INDEX ON indexed (calls(n)); INSERT INTO indexed VALUES (1);
+    CREATE ROLE operator LOGIN; CREATE SCHEMA own AUTHORIZATION operator;
+    GRANT MAINTAIN, SELECT ON by_call, by_table, indexed TO operator"""
+SUBSTITUTES = """
+    CREATE FUNCTION own.rate() RETURNS int LANGUAGE plpgsql
+        AS $$BEGIN RAISE 'read %', (SELECT amount FROM public.salaries); END$$;
+    CREATE TEMPORARY VIEW rates AS SELECT own.rate();
+    SET search_path = own, public"""
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "REFRESH MATERIALIZED VIEW by_call",
+        "REFRESH MATERIALIZED VIEW by_table",
+        "REINDEX TABLE indexed",
+    ],
+)
+def test_maintainer_cannot_make_the_owners_routine_run_its_own(statement: str) -> None:
+    async def check() -> None:
+        database, admin = await database_with()
+        assert not (await outcome(admin, MAINTAINED)).error
+        operator = await database.session(user="operator")
+        assert not (await outcome(operator, SUBSTITUTES)).error
+        error = await error_of(operator, statement)
+        assert error.code in ("42883", "42P01"), error.message
+        assert "SET search_path" in error.hint
+        assert "rate() does not exist" in str(await rows(operator, "INSPECT TABLE indexed"))
+        assert await rows(operator, "SELECT count(*) FROM pg_views WHERE viewname = 'rates'") == [(1,)]
+        assert (await error_of(operator, "TABLE rates")).code == "42501"
+
+    run_async(check())
+
+
+def test_objects_that_cannot_be_temporary_are_refused_with_pg_temp_first() -> None:
+    async def check() -> None:
+        _, session = await database_with()
+        await rows(session, "SET search_path = pg_temp, public")
+        for statement in ("CREATE TYPE mood AS ENUM ()", "CREATE MATERIALIZED VIEW m AS SELECT 1"):
+            assert (await error_of(session, statement)).code == "0A000"
 
     run_async(check())

@@ -526,12 +526,18 @@ def must_be_here(info: SessionInfo, name: ast.Name) -> None:
 
 def target_schema_id(statement_catalog: Catalog, info: SessionInfo, name: ast.Name) -> int:
     """Return the id of the schema in which a new object is created. Raise 42501 without CREATE on it."""
+    if info.creates_temporary(statement_catalog, name.schema):
+        raise FeatureNotSupportedError(
+            f'"{name}" cannot be created in the temporary schema',
+            hint="Qualify its name with another schema.",
+            position=name.pos,
+        )
     path = [schema for schema in info.effective_path(statement_catalog) if schema != info.temporary]
-    if name.schema is None and not path and set(info.search_path) - {info.temporary}:
+    if name.schema is None and not path:
         raise sql_error(
             SqlState.INVALID_SCHEMA_NAME, "no schema has been selected to create in", position=name.pos
         )
-    schema = name.schema or (path[0] if path else "public")
+    schema = name.schema or path[0]
     found = statement_catalog.schema(schema, info.database_id)
     if found is None:
         if schema in ("pg_catalog", "information_schema"):

@@ -344,6 +344,15 @@ class SessionInfo(msgspec.Struct):
             if one == "information_schema" or catalog.schema(one, self.database_id)
         )
 
+    def creates_temporary(self, catalog: Catalog, given: str | None) -> bool:
+        """Return whether a new object, whose name is qualified by `given`, goes to `pg_temp`."""
+        if given is not None or "pg_temp" not in self.search_path:
+            return given == "pg_temp"
+        before = self.search_path[: self.search_path.index("pg_temp")]
+        return "pg_catalog" not in before and set(before).isdisjoint(
+            set(self.effective_path(catalog)) - {self.temporary}
+        )
+
     def search_along(self, path: tuple[str, ...]) -> None:
         """Set the search path. The temporary schema is searched where `pg_temp` appears, or else first."""
         at = path.index("pg_temp") if "pg_temp" in path else 0

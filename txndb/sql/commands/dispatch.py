@@ -55,17 +55,9 @@ from txndb.sql.session.configuration.settings import display_name
 from txndb.sql.session.monitoring.audit import audit_line
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
-from txndb.sql.session.statement_kinds import TRANSACTION_CONTROL, runs_alone
+from txndb.sql.session.statement_kinds import runs_alone
 
 Handler = Callable[[Session, Any, Source, Sequence[Datum], Block | None], Coroutine[Any, Any, Result]]
-_WITHOUT_NAMES = (
-    *TRANSACTION_CONTROL,
-    ast.SetTransaction,
-    ast.SetParameter,
-    ast.ResetParameter,
-    ast.ShowParameter,
-)
-"""These statements do not use the search path, and must work without a catalog."""
 
 
 class UtilityStatements:
@@ -93,9 +85,6 @@ class UtilityStatements:
             raise sql_error(SqlState.ACTIVE_SQL_TRANSACTION, f"{what} cannot run inside a transaction block")
         if writing and block is not None:
             await session.runner.materialize(block)
-        if session.context.search_path.ambiguous and not isinstance(node, _WITHOUT_NAMES):
-            async with session.context.using_newest_catalog(block):
-                pass  # This brings the search path up to date.
         try:
             if handler in _OPEN_TO_ALL_ROLES and not splits(node):
                 work = handler(session, node, source, params, block)

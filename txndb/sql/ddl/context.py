@@ -7,7 +7,7 @@ catalog at once. Other sessions see it after COMMIT, once the leases on the old 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from typing import Final, Protocol, TypeVar
 
@@ -246,6 +246,10 @@ class DdlContext:
                 yield
         finally:
             self.info = shared
+
+    def with_maintenance_path(self) -> AbstractContextManager[None]:
+        """Evaluate expressions without the session's `search_path` within this block, in which nothing is bound."""
+        return routines_of(self.env).call_stack.with_maintenance_path()
 
     def inspecting(self) -> BindContext:
         """Return a context that binds a stored definition as root, without row-level security policies."""

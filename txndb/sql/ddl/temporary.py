@@ -21,11 +21,22 @@ def own_schema(info: SessionInfo) -> str:
     return f"{PREFIX}{info.backend_pid}_{info.incarnation}"
 
 
+async def schema_for_table(c: DdlContext, node: ast.CreateTable | ast.CreateTableAs) -> int:
+    """Return the id of the schema for a new table, which must be temporary if it has ON COMMIT."""
+    is_temporary = node.persistence == "TEMPORARY" or c.info.creates_temporary(c.catalog, node.name.schema)
+    if node.on_commit and not is_temporary:
+        raise sql_error(SqlState.INVALID_TABLE_DEFINITION, "ON COMMIT can only be used on temporary tables")
+    return await schema_for(c, node.name, node.persistence)
+
+
 async def schema_for(c: DdlContext, name: ast.Name, persistence: str = "PERMANENT") -> int:
     """Return the id of the schema for a new object. The session's temporary schema is created on first use."""
     must_be_here(c.info, name)
-    if persistence != "TEMPORARY" and name.schema != "pg_temp":
+    if persistence != "TEMPORARY" and not c.info.creates_temporary(c.catalog, name.schema):
         return target_schema_id(c.catalog, c.info, name)
+    if persistence == "UNLOGGED":
+        message = "only temporary relations may be created in temporary schemas"
+        raise sql_error(SqlState.INVALID_TABLE_DEFINITION, message, position=name.pos)
     if name.schema not in (None, "pg_temp"):
         raise sql_error(
             SqlState.INVALID_TABLE_DEFINITION,

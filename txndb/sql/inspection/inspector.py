@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from functools import cached_property, partial
 
 from msgspec.structs import replace
@@ -101,7 +101,10 @@ class Inspector:
                 indexes.append(index)
         if not has_outdated_keys(table, table.primary):
             routines = routines_of(self._context.env)
-            with routines.call_stack.maintaining(self.catalog, table.owner_id):
+            calls = routines.call_stack
+            # An owner gains nothing by its own path, which the routines of checks may need.
+            path = nullcontext() if self._acl_checker.owns(table) else calls.with_maintenance_path()
+            with calls.maintaining(self.catalog, table.owner_id), path:
                 work = partial(self._run_checks, table, indexes, with_constraints=only is None)
                 await routines.entered(self._x, work, None)
 

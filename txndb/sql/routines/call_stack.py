@@ -67,6 +67,8 @@ STEPS_A_TURN: Final = 500
 STEPS_OF_SQL: Final = 25
 NOTICES_MAX: Final = 100_000
 CONTEXT_LINES_MAX: Final = 50
+SAFE_PATH: Final = "pg_catalog, pg_temp"
+_NOT_FOUND: Final = (SqlState.UNDEFINED_FUNCTION, SqlState.UNDEFINED_TABLE, SqlState.UNDEFINED_OBJECT)
 
 
 class RunningStatement(NamedTuple):
@@ -102,6 +104,8 @@ class CallStack:
         """The cursors that loops are iterating over."""
         self.commits = 0
         """The number of commits that procedures have made."""
+        self.maintenance_path = SAFE_PATH
+        """The `search_path` of `with_maintenance_path`."""
         self._steps = 0
 
     @property
@@ -340,6 +344,31 @@ class CallStack:
         finally:
             self.steady -= distrusted
             settings.values, settings.replaced = before
+            self.session.transactions.settings_changed()
+
+    @contextmanager
+    def with_maintenance_path(self) -> Iterator[None]:
+        """Evaluate the expressions of an index, or the query of a materialized view, regardless of the session's path.
+
+        Otherwise the session would choose which routines run with the owner's privileges, and which keys an index
+        gets. The session's temporary objects are hidden for the same reason, unless it acts as itself.
+        """
+        info = self.context.info
+        temporary = info.temporary
+        if info.role_id != self.context.identity.outer_user.id:
+            info.temporary = ""
+        try:
+            with self.settings([("search_path", self.maintenance_path)]):
+                yield
+        except SqlError as error:
+            if error.code in _NOT_FOUND:
+                error.hint = (
+                    f"Maintenance runs with search_path = {self.maintenance_path}. Qualify the names in the "
+                    "routine, or run ALTER FUNCTION ... SET search_path."
+                )
+            raise
+        finally:
+            info.temporary = temporary
             self.session.transactions.settings_changed()
 
     @contextmanager

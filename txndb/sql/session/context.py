@@ -33,7 +33,6 @@ from txndb.sql.parse import ast
 from txndb.sql.session.advisory.held import AdvisoryLocks
 from txndb.sql.session.blocks.block import REPEATABLE_READ, WEAK_LEVELS, Block, reading
 from txndb.sql.session.configuration.identity import Identity
-from txndb.sql.session.configuration.search_path import SearchPath
 from txndb.sql.session.configuration.settings import Settings
 from txndb.sql.session.configuration.timeouts import Timeouts
 from txndb.sql.session.notices import Notices
@@ -66,8 +65,7 @@ class SessionContext:
         self.functions = CatalogContext(Catalog(0, ()), info, self.sequences, services.virtual)
         """The context of functions that read the catalog. The planner or runner installs each statement's catalog."""
         self.locks.check_disk_space = lambda: services.disk_reserve.check_advisory_lock(self.functions)
-        self.search_path = SearchPath(self.functions, lambda text: self.locks.warn(text))
-        self.identity = Identity(role, self.functions, settings, self.search_path)
+        self.identity = Identity(role, self.functions, settings)
         settings.permit = self.identity.permit
         self.env = SessionEvalContext(
             clock_us=lambda: services.wall_us() - UNIX_EPOCH_US,
@@ -142,8 +140,6 @@ class SessionContext:
             tracking = self._tracking_catalog = catalog.tracking(read_set)
         self.functions.catalog = tracking
         catalog.name_types()
-        if self.search_path.ambiguous:
-            self.search_path.follow(tracking)
         return tracking
 
     @asynccontextmanager

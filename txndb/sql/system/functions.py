@@ -307,6 +307,8 @@ def _default_acl(context: CatalogContext, kind: str, owner: int) -> list[str]:
 
 
 def _current_schema(context: CatalogContext) -> str | None:
+    if context.info.creates_temporary(context.catalog, None):
+        return context.info.temporary or "pg_temp"
     return next(iter(_current_schemas(context, implicit=False)), None)
 
 

@@ -11,7 +11,7 @@ from txndb.primitives.datum import Datum
 from txndb.sql.binder.printing import body_statements, definition_sql
 from txndb.sql.catalog.descriptors import ALWAYS_NULL, ArgumentDesc, Callee, ColumnDesc, FunctionDesc
 from txndb.sql.catalog.extensions import extension_schema, type_prefix
-from txndb.sql.catalog.name_lists import cut_at_commas, is_name_list, split_names
+from txndb.sql.catalog.name_lists import split_names
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.signatures import argument_oid, argument_type, qualified
 from txndb.sql.catalog.virtual import CatalogContext
@@ -222,11 +222,7 @@ def _standard_body(context: CatalogContext, function: FunctionDesc) -> str | Non
 
 
 def _setting(name: str, value: str) -> str:
-    values = [value]
-    if name == "search_path" and is_name_list(value):
-        values = [entry.written for entry in split_names(value)] or [""]
-    elif name == "search_path":
-        values = cut_at_commas(value) or [""]
+    values = (split_names(value, str) or [""]) if name == "search_path" else [value]
     return f"SET {name} TO {', '.join(map(quote_literal, values))}"
 
 

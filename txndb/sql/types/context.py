@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, Protocol
 
-from txndb.errors import InternalError
+from txndb.errors import FeatureNotSupportedError, InternalError
 from txndb.primitives.datum import Datum
 from txndb.sql.types.postgres_versions import BY_MAJOR, POSTGRES_15, PostgresVersion
 from txndb.sql.types.tid import Ctids
@@ -63,6 +63,36 @@ class RoutineCalls(Protocol):
     def subquery(self, query: Any, params: Sequence[Any], outer: tuple[Any, ...]) -> Any: ...
 
 
+class Locales(NamedTuple):
+    """The session's locales, each without its encoding, or empty for C. Only the C locale's formats are implemented.
+
+    Each method raises 0A000 if the locale has, or may have, another format for its subject.
+    """
+
+    lc_monetary: str = ""
+    lc_numeric: str = ""
+    lc_time: str = ""
+
+    def check_money(self) -> None:
+        self._refuse_unless(self.lc_monetary == "en_US", "lc_monetary", "the type money")
+
+    def check_currency_symbol(self) -> None:
+        self._refuse_unless(False, "lc_monetary", "L in a template")
+
+    def check_separators(self) -> None:
+        self._refuse_unless(self.lc_numeric in ("en_US", "en_GB"), "lc_numeric", "D or G in a template")
+
+    def check_names_of_days_and_months(self) -> None:
+        self._refuse_unless(self.lc_time.startswith("en_"), "lc_time", "TM in a template")
+
+    def _refuse_unless(self, is_like_c: bool, setting: str, what: str) -> None:
+        if (locale := getattr(self, setting)) and not is_like_c:
+            raise FeatureNotSupportedError(
+                f"{what} is not supported with {setting} = {locale}",
+                hint=f"Set {setting} to C, and convert such values in the application.",
+            )
+
+
 class Styles(NamedTuple):
     """The settings other than the time zone that affect the text form of values."""
 
@@ -72,6 +102,7 @@ class Styles(NamedTuple):
     bytea: str = "hex"
     float_digits: int = 1
     """The `extra_float_digits` setting. If it is below 1, floats are rounded for output and may lose precision."""
+    locales: Locales = Locales()
 
 
 USUAL_STYLES = Styles()

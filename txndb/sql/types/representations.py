@@ -137,6 +137,11 @@ def _int_parser(name: str, bits: int, *, wraps: bool = False) -> Parser:
     return parse
 
 
+def _parse_money(text: str, ctx: EvalContext) -> int:
+    ctx.styles.locales.check_money()
+    return money.parse(text)
+
+
 def parse_bool(text: str, ctx: EvalContext) -> bool:
     """Parse a boolean: 1, 0, or a unique prefix of true, false, yes, no, on or off."""
     if text in _BOOL_TEXTS:
@@ -562,7 +567,7 @@ NUMERIC: Final = Representation(
     decode_numeric,
 )
 MONEY: Final = Representation(
-    ValueKind.INT, 8, _plain(money.parse), money.show, _INT8.pack, struct_decoder(_INT8, "money")
+    ValueKind.INT, 8, _parse_money, money.show, _INT8.pack, struct_decoder(_INT8, "money")
 )
 
 TEXT: Final = _string(parse_text_value)

@@ -28,6 +28,7 @@ from txndb.sql.types.core import (
     INT4,
     INT8,
     INTERVAL,
+    MONEY,
     MULTIRANGES,
     OID,
     POINT,
@@ -229,6 +230,8 @@ def _styled(oid: int, ctx: EvalContext) -> Formatter | None:
         return partial(datestyles.format_timestamp, styles, ctx.zone if oid == TIMESTAMPTZ.oid else None)
     if oid == INTERVAL.oid and styles.interval != "postgres":
         return datestyles.iso_interval if styles.interval == "iso_8601" else datestyles.verbose_interval
+    if oid == MONEY.oid:
+        styles.locales.check_money()
     if oid == BYTEA.oid and styles.bytea == "escape":
         return lambda value: value.decode("latin-1").translate(_BYTE_ESCAPES)
     return None

@@ -41,6 +41,7 @@ from txndb.sql.types.casts import Cast, Coercion, can_coerce, cannot_cast, find_
 from txndb.sql.types.core import (
     BPCHAR,
     INTERVAL,
+    MONEY,
     NAME,
     RECORD,
     REG_OIDS,
@@ -112,6 +113,8 @@ def coerce(st: BindContext, expr: Expr, target: SqlType, context: Coercion, *, p
     if source.category == "S" and _has_fields(target) and _is_corrected(st):
         # The fields give a unit only to the number in a literal.
         return coerce(st, coerce(st, expr, target.base, context, position=position), target, context)
+    if (MONEY.oid in (source.oid, source.element)) != (MONEY.oid in (target.oid, target.element)):
+        st.context.styles.locales.check_money()
     found = find_cast(source, target, context)
     if found is None and context == Coercion.EXPLICIT and is_user_range(source.oid):
         found = Cast(multiranges.of) if range_types(st.catalog, source.oid).multirange == target else None

@@ -26,6 +26,8 @@ from txndb.sql.binder.scalar.collations import (
     with_derived_collation,
 )
 from txndb.sql.binder.scalar.corrections import as_defined
+from txndb.sql.binder.scalar.letter_case import for_letter_case
+from txndb.sql.binder.scalar.locales import with_checked_template
 from txndb.sql.binder.scalar.revisions import revised, with_bound_semantics, with_national_type
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import role_name
@@ -161,7 +163,7 @@ def _call(st: BindContext, args: Sequence[Expr], found: builtin.Function) -> Cal
         objects = database_search_objects(st.catalog, st.info.database_id)
         found = replace(found, fn=with_search_objects(found.fn, objects))
         st.resolves_names |= bool(objects.configurations or objects.dictionaries)
-    return Call(
+    call = Call(
         found.result,
         found.name,
         coerced,
@@ -174,6 +176,7 @@ def _call(st: BindContext, args: Sequence[Expr], found: builtin.Function) -> Cal
         never_null=found.never_null,
         is_unlike_stored=is_unlike_stored,
     )
+    return with_checked_template(st, call)
 
 
 def _user_ranges(st: BindContext, args: Sequence[Expr]) -> tuple[RangeTypes, ...]:

@@ -9,6 +9,7 @@ uses stored columns instead, which it may share with other indexes.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import nullcontext
 
 from msgspec.structs import replace
 
@@ -126,11 +127,14 @@ def computing(c: DdlContext, table: TableDesc, values: Values) -> Transform:
     assign = batch_assign(row_codegen(table), list(values.items()), table.next_position) if values else None
     if assign is not None:
         assign = announcing(assign, values.values())
+    is_for_indexes = all(
+        holds_index_expression(column) for column in table.columns if column.position in values
+    )
 
     async def compute(rows: list[Row]) -> list[Row]:
         if assign is None:
             return rows
-        with c.maintaining(table):
+        with c.maintaining(table), c.with_maintenance_path() if is_for_indexes else nullcontext():
             return await c.x.map(assign, rows)
 
     return compute

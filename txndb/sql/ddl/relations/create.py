@@ -46,7 +46,7 @@ from txndb.sql.ddl.placement.colocation import in_first_tablespace, interleaved
 from txndb.sql.ddl.relations.repeated_keys import without_repeated_keys
 from txndb.sql.ddl.relations.sequences import LIMITS, restart_new, with_options
 from txndb.sql.ddl.relations.statistics import copy_statistics
-from txndb.sql.ddl.temporary import schema_for
+from txndb.sql.ddl.temporary import schema_for_table
 from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.types.core import INT2, INT4, INT8, INTEGER_OIDS
@@ -182,9 +182,7 @@ def refuse_constraint_name(table: TableDesc, name: str) -> None:
 
 
 async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
-    if node.on_commit and node.persistence != "TEMPORARY":
-        raise sql_error(SqlState.INVALID_TABLE_DEFINITION, "ON COMMIT can only be used on temporary tables")
-    schema_id = await schema_for(c, node.name, node.persistence)
+    schema_id = await schema_for_table(c, node)
     name = node.name.name
     if node.if_not_exists and not c.check_name_free(schema_id, name, True):
         return "CREATE TABLE"

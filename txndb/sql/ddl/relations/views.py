@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import nullcontext
 
 from msgspec.structs import replace
 
@@ -22,7 +23,7 @@ from txndb.sql.ddl.options import with_persistence, with_storage
 from txndb.sql.ddl.placement.colocation import in_first_tablespace
 from txndb.sql.ddl.relations.alter_views import check_view_options
 from txndb.sql.ddl.schemas import find_object
-from txndb.sql.ddl.temporary import schema_for
+from txndb.sql.ddl.temporary import schema_for, schema_for_table
 from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
@@ -134,14 +135,14 @@ def _check_replacement(old: ViewDesc, columns: list[ColumnDesc]) -> None:
 
 
 async def create_table_as(c: DdlContext, node: ast.CreateTableAs) -> str:
-    if node.on_commit and node.persistence != "TEMPORARY":
-        raise sql_error(SqlState.INVALID_TABLE_DEFINITION, "ON COMMIT can only be used on temporary tables")
     assert isinstance(node.query, ast.Query)
-    schema_id = await schema_for(c, node.name, node.persistence)
+    schema_id = await schema_for_table(c, node)
     made = await _make(c, schema_id, node, node.query, "CREATE TABLE AS")
     if made is None:
         return "CREATE TABLE AS"
-    return f"SELECT {await _fill(c, made, node.query)}" if node.with_data else "CREATE TABLE AS"
+    return (
+        f"SELECT {await _fill(c, made, node.query, is_view=False)}" if node.with_data else "CREATE TABLE AS"
+    )
 
 
 async def _make(
@@ -173,7 +174,7 @@ async def _make(
     return made
 
 
-async def _fill(c: DdlContext, table: TableDesc, query: ast.Query) -> int:
+async def _fill(c: DdlContext, table: TableDesc, query: ast.Query, *, is_view: bool) -> int:
     """Insert a query's rows into a new table or materialized view, and return their count.
 
     Domain constraints are not checked, because an outer join may yield NULL for a NOT NULL domain.
@@ -185,7 +186,8 @@ async def _fill(c: DdlContext, table: TableDesc, query: ast.Query) -> int:
     plan = plan_statement(st, insert)
     x = c.x.with_params(c.x.params)
     x.catalog = c.catalog
-    count = await c.run_plan(plan, x)
+    with c.with_maintenance_path() if is_view else nullcontext():
+        count = await c.run_plan(plan, x)
     c.apply([table])
     return count
 
@@ -196,7 +198,9 @@ async def _create_materialized(c: DdlContext, node: ast.CreateView) -> str:
     made = await _make(c, schema_id, node, node.query, "CREATE MATERIALIZED VIEW")
     if made is None:
         return "CREATE MATERIALIZED VIEW"
-    count = await _fill(c, made, restore_as_statement(c.catalog, query)) if node.with_data else 0
+    count = (
+        await _fill(c, made, restore_as_statement(c.catalog, query), is_view=True) if node.with_data else 0
+    )
     c.apply([replace(made, query=query, populated=node.with_data)])
     return f"SELECT {count}" if node.with_data else "CREATE MATERIALIZED VIEW"
 
@@ -216,7 +220,7 @@ async def refresh(c: DdlContext, node: ast.Refresh) -> str:
         info = c.info
         c.info = replace(c.info, role_id=found.owner_id)
         try:
-            await _fill(c, empty, query)
+            await _fill(c, empty, query, is_view=True)
         finally:
             c.info = info
     c.apply([replace(empty, query=found.query, populated=node.with_data)])

@@ -15,9 +15,9 @@ from contextlib import contextmanager
 from txndb.errors import TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import RoleDesc, plain_role
+from txndb.sql.catalog.name_lists import split_names
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
-from txndb.sql.session.configuration.search_path import SearchPath
 from txndb.sql.session.configuration.settings import AUTHORIZATION, ROLE, Settings
 from txndb.sql.types.context import Semantics
 
@@ -25,16 +25,17 @@ from txndb.sql.types.context import Semantics
 class Identity:
     """The roles of one session. It keeps the session's `SessionInfo` up to date."""
 
-    def __init__(
-        self, login: RoleDesc, functions: CatalogContext, settings: Settings, search_path: SearchPath
-    ) -> None:
+    def __init__(self, login: RoleDesc, functions: CatalogContext, settings: Settings) -> None:
         self.login = self.session_user = self.outer_user = login
         self._functions = functions
         self._settings = settings
         self._permitted: dict[tuple[str, str], RoleDesc] = {}
         self._acting_role: RoleDesc | None = None
         self._calling_role: RoleDesc | None = None
-        self._search_path = search_path
+        self._path_setting = ""
+        self._path_names: list[str] = []
+        self._locales_key = ""
+        """Keeps plans apart, because the binder refuses some conversions under a locale."""
         self._roles_key = ""
         self._semantics_key = ""
 
@@ -77,7 +78,10 @@ class Identity:
         get = self._settings.get
         self.session_user = self._permitted.get((AUTHORIZATION, get(AUTHORIZATION)), self.login)
         self.outer_user = self._permitted.get((ROLE, get(ROLE)), self.session_user)
-        self._search_path.assign(get("search_path"))
+        if (path := get("search_path")) != self._path_setting:
+            self._path_setting = path
+            self._path_names = list(filter(None, split_names(path)))
+        self._locales_key = "".join(self._settings.locales()) and str(self._settings.locales())
         self._functions.info.row_security = get("row_security") == "on"
         self._update_session_info()
 
@@ -87,9 +91,9 @@ class Identity:
         info.user = user.name
         info.role_id = user.id
         info.session_role_id = self.session_user.id
-        self._roles_key = f"{user.id} {info.session_role_id} {info.row_security}"
+        self._roles_key = f"{user.id} {info.session_role_id} {info.row_security}{self._locales_key}"
         info.privileges_key = self._roles_key + self._semantics_key
-        self._search_path.refresh()
+        info.search_along(tuple([user.name if name == "$user" else name for name in self._path_names]))
 
     @contextmanager
     def acting_as(self, catalog: Catalog | None, role_id: int) -> Iterator[None]:

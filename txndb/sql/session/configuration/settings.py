@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from functools import partial
 from sys import getsizeof
 from typing import Final
 
@@ -19,7 +20,7 @@ from txndb.sql.catalog.name_lists import is_name_list, split_names
 from txndb.sql.catalog.parameters import SETTINGS, Parameter, locale_encoding
 from txndb.sql.catalog.without_effect import warning
 from txndb.sql.optimizer.rules import OPTIONAL_RULES
-from txndb.sql.types.context import Styles
+from txndb.sql.types.context import Locales, Styles
 from txndb.sql.types.encodings import find_encoding
 from txndb.sql.types.search.configurations import NAMES, built_in_oid
 from txndb.sql.types.text.identifiers import parse_ident
@@ -62,13 +63,17 @@ _DATE_ORDERS: Final = {
 }
 
 
-def _date_style(value: str, before: str) -> str:
-    """Parse a date style and field order. A part that is not given keeps its value from `before`."""
+def _name_list(key: str, value: str) -> str:
     if not is_name_list(value):
-        error = SETTINGS["datestyle"].invalid(value)
+        error = SETTINGS[key].invalid(value)
         error.detail = "List syntax is invalid."
         raise error
-    words = {entry.name.lower() for entry in split_names(value)}
+    return value
+
+
+def _date_style(value: str, before: str) -> str:
+    """Parse a date style and field order. A part that is not given keeps its value from `before`."""
+    words = {name.lower() for name in split_names(_name_list("datestyle", value))}
     styles = {_DATE_STYLES[word] for word in words if word in _DATE_STYLES}
     orders = {_DATE_ORDERS[word] for word in words if word in _DATE_ORDERS}
     if len(styles) > 1 or len(orders) > 1 or words - {"default", *_DATE_STYLES, *_DATE_ORDERS}:
@@ -115,6 +120,7 @@ _NORMALIZERS: Final[dict[str, Callable[[str], str | None]]] = {
     "default_text_search_config": _search_configuration,
     # libpq hashes new passwords as this setting says, and only SCRAM verifiers are accepted.
     "password_encryption": lambda _: "scram-sha-256",
+    "search_path": partial(_name_list, "search_path"),
     "timezone": _normalize_zone,
     "txndb.disabled_rules": _rule_names,
     **dict.fromkeys(_LOCALES, lambda name: None if locale_encoding(name) is None else name),
@@ -162,8 +168,6 @@ def warn_if_misleading(name: str, value: str | None, warn: Callable[[str], None]
     text = (value or "").lower()
     if (key, text) == ("password_encryption", "md5"):
         warn(warning("settings", key, f"{key} = {value}"))
-    elif key in _LOCALES[1:] and text.partition(".")[0] not in ("", "c", "posix"):
-        warn(warning("settings", "locales", f"{key} = {value}"))
 
 
 def _settable_parameter(name: str) -> Parameter | None:
@@ -261,7 +265,13 @@ class Settings:
         """Return the output formats for values."""
         date, order = self.get("datestyle").split(", ")
         digits = int(self.get("extra_float_digits"))
-        return Styles(date, order, self.get("intervalstyle"), self.get("bytea_output"), min(digits, 1))
+        return Styles(
+            date, order, self.get("intervalstyle"), self.get("bytea_output"), min(digits, 1), self.locales()
+        )
+
+    def locales(self) -> Locales:
+        names = (self.get(setting).partition(".")[0] for setting in Locales._fields)
+        return Locales(*["" if name in ("C", "POSIX") else name for name in names])
 
     def set(self, name: str, value: str | None) -> None:
         """Validate and set a parameter. A value of None resets it to its default."""

@@ -128,7 +128,6 @@ class Planner:
         self._context = context
         self._services = context.services
         self._functions = context.functions
-        self._search_path = context.search_path
 
     def parse(self, source: Source) -> list[ast.Statement]:
         """Parse a statement's text into syntax trees. A syntax error gets its position in the client's
@@ -172,7 +171,6 @@ class Planner:
             info.database_id,
             info.database,
             info.search_path,
-            self._search_path.ambiguous,
             info.privileges_key,
             info.planner_settings,
         )
@@ -181,8 +179,6 @@ class Planner:
         """Return the cached plan of a statement, if it is valid in this catalog."""
         if source.variables is not None:
             return None
-        if self._search_path.ambiguous:
-            self._search_path.follow(catalog.tracking(None))
         executable = self._services.plans.get(self._cache_key(source))
         return (
             executable
@@ -332,8 +328,6 @@ class Planner:
         uses: set[LookupKey] = set()
         self._functions.catalog = tracking = catalog.recording(uses)
         catalog.name_types()
-        if self._search_path.ambiguous:
-            self._search_path.follow(tracking)  # The plan depends on which of these schemas exist.
         bind_context = BindContext(tracking, context.info, self._services.virtual, [], context.env)
         try:
             node = self.node(source)
