@@ -1,6 +1,7 @@
 """An upgrade corrects the definitions that were stored with a wrong meaning, and the values that rely on them."""
 
 import asyncio
+from pathlib import Path
 
 import pytest
 
@@ -26,6 +27,9 @@ RESULTS = {
     "nested row": (21, "(((one, unknown), 1) IS NOT NULL)::text", "false", "true"),
     "xpath": (21, "(xpath('string(/a)', xmlparse(document x)))[1]::text", "12", "1x2"),
     "power": (22, "(10.0 ^ (one - 19) > 0)::text", "false", "true"),
+    "letter case": (22, "upper('i' || t COLLATE \"tr-x-icu\")", "IA12", "İA12"),
+    "ilike": (22, "('É' || t ILIKE 'é%' COLLATE \"C\")::text", "true", "false"),
+    "character class": (22, "substring('é' || t COLLATE \"C\" FROM '\\w+')", "éa12", "a12"),
     "quarter": (22, "(extract(quarter FROM i) < 0)::text", "false", "true"),
 }
 """The cluster version that stored an expression, and its results then and now."""

@@ -1,6 +1,7 @@
 """The names that txndb uses of the package `regex`. Through this module, an embedded node can defer its import."""
 
 from regex import (
+    ASCII,
     DOTALL,
     IGNORECASE,
     MULTILINE,
@@ -15,6 +16,7 @@ from regex import (
 )
 
 __all__ = [
+    "ASCII",
     "DOTALL",
     "IGNORECASE",
     "MULTILINE",

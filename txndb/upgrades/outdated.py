@@ -30,6 +30,7 @@ from txndb.sql.catalog.descriptors import (
     TableDesc,
     TypeDesc,
     holds_index_expression,
+    recorded,
 )
 from txndb.sql.catalog.routine_calls import RoutineCalls
 from txndb.sql.catalog.snapshot import Catalog
@@ -51,6 +52,7 @@ from txndb.upgrades.maintenance import as_root_in
 WORDS: Final = {
     Correction.EXPRESSIONS: re.compile("."),
     Correction.ROWS_AND_XML: re.compile(r"between|\)\s*(is\b|isnull|notnull)|xpath|xml_is_well|execute"),
+    Correction.COLLATIONS: re.compile("."),
     Correction.RESULTS_OF_18: re.compile(
         r'\^|\bpow|quarter|qtr|\.\s*extract|"extract"|date_part|ts_headline|execute'
         r"|jsonb_path|json_(exists|query|table|value)|@[?@]"
@@ -132,6 +134,21 @@ def _parts(owner: TableDesc | TypeDesc) -> Iterator[tuple[Outdated, object, Defi
                 yield named(Kind.PARTITION_KEY), key, key.expression
 
 
+def _has_collations(catalog: Catalog, database_id: int) -> bool:
+    """Return whether a routine may meet a collation without naming it."""
+    if recorded(catalog.role_or_database(database_id), "datctype", "datlocprovider"):
+        return True
+    types = catalog.types(database_id)
+    tables = catalog.tables(database_id)
+    columns = [column for owners in (types, tables) for owner in owners for column in owner.columns]
+    return (
+        catalog.default_collation(database_id) is not None
+        or any(one.collation or recorded(one, "typcollation") for one in types)
+        or any(one.collation or recorded(one, "attcollation") for one in columns)
+        or any("collate" in repr(definition.tree) for table in tables for _, _, definition in _parts(table))
+    )
+
+
 class Survey:
     """Keeps the outdated definitions of a catalog, and examines only the objects that have changed since the last."""
 
@@ -141,6 +158,7 @@ class Survey:
         self._outdated: dict[int, list[Outdated]] = {}
         """What is outdated by itself, regardless of the routines that it calls, by the id of its object."""
         self._calls_in = lru_cache(maxsize=1)(RoutineCalls)
+        self._has_collations = lru_cache(maxsize=1)(_has_collations)
 
     async def advance(self, catalog: Catalog) -> Findings:
         catalog = catalog.tracking(None)
@@ -208,6 +226,8 @@ class Survey:
         )
         for correction, words in WORDS.items():
             is_needless = correction is Correction.RESULTS_OF_18 and has_results_of_18
+            if correction is Correction.COLLATIONS and "collate" not in function.body.lower():
+                is_needless = not self._has_collations(catalog, function.database_id)
             if function.corrections < correction <= wanted and not is_needless and function.sql_body is None:
                 if words.search(function.body.lower()):
                     return True

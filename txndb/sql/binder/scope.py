@@ -23,6 +23,7 @@ from txndb.sql.catalog.definitions import Node, Reference, node
 from txndb.sql.catalog.descriptors import PUBLIC, SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.extensions import member_relation, schemas_before
 from txndb.sql.catalog.hierarchy import Hierarchy
+from txndb.sql.catalog.rowtypes import with_equality_of_fields
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.temporary import PREFIX
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualSchemas, VirtualTable
@@ -34,7 +35,15 @@ from txndb.sql.plan.logical import ApplyKind, FromItem, Logical, Scan
 from txndb.sql.plan.physical import OutputColumn
 from txndb.sql.plan.row_sources import RowSource
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.core import NAME, TYPE_EXTENSIONS, UNKNOWN, SqlType, is_type_name, yields_to_users
+from txndb.sql.types.core import (
+    NAME,
+    ROW_TYPES,
+    TYPE_EXTENSIONS,
+    UNKNOWN,
+    SqlType,
+    is_type_name,
+    yields_to_users,
+)
 from txndb.sql.types.corrections import AS_STATEMENT, Correction
 from txndb.sql.types.postgres_versions import POSTGRES_18
 from txndb.txn.api import Lock
@@ -337,6 +346,8 @@ class BindContext:
             type_ = type_.with_collation(type_.collation.implicit)
         elif self.collation is not None and type_.is_collatable and type_.oid != NAME.oid:
             type_ = type_.with_collation(self.collation)
+        elif type_.oid >= ROW_TYPES:
+            type_ = with_equality_of_fields(self.catalog, type_)
         return Col(type_, self._columns, name, nullable)
 
     @property

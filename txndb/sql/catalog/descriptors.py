@@ -38,7 +38,7 @@ from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.definitions import Definition, decode_definition, encode_definition, node
 from txndb.sql.catalog.oids import oid_of
-from txndb.sql.types.collations import Collation
+from txndb.sql.types.collations import ASCII_COLLATIONS_BY_OID, Collation
 from txndb.sql.types.core import (
     INT2,
     INT4,
@@ -241,7 +241,15 @@ class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
 
 def column_type(column: ColumnDesc | KeyPart) -> SqlType:
     """Return the type of a column or of a part of a partition key, with its modifier and its collation."""
-    return type_by_oid(column.type_oid).with_typmod(column.typmod).with_collation(column.collation)
+    return type_by_oid(column.type_oid).with_typmod(column.typmod).with_collation(collation_of(column))
+
+
+def collation_of(desc: ColumnDesc | KeyPart | TypeDesc) -> Collation | None:
+    """Return the collation of a column or domain, also if it is only recorded as an option, as "C" is."""
+    for name, oid in getattr(desc, "recorded", ()):
+        if name in ("attcollation", "typcollation"):
+            return desc.collation or ASCII_COLLATIONS_BY_OID.get(oid)
+    return desc.collation
 
 
 HEAP: Final = 2

@@ -14,6 +14,7 @@ from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, TypeDesc, ViewD
 from txndb.sql.catalog.range_types import range_types
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
+from txndb.sql.types.collations import Collation
 from txndb.sql.types.core import ROW_TYPES, USER_TYPES, SqlType, format_type, type_by_oid, type_owner
 
 Fields = tuple[tuple[str, SqlType], ...]
@@ -39,6 +40,27 @@ def as_fields(columns: Iterable[ColumnDesc]) -> Fields:
 def fields_of(catalog: Catalog, type_: SqlType) -> Fields:
     """Return the fields of a row type, or () if they are unknown or the type is not a row type."""
     return as_fields(attributes_of(catalog, type_.oid)) if type_.category == "C" else type_.fields
+
+
+def collation_of_fields(catalog: Catalog, oid: int) -> Collation | None:
+    """Return the collation of a composite type or an array of one, or None if its texts compare by code point."""
+    owner = catalog.by_id(type_owner(oid)) if oid >= ROW_TYPES else None
+    if not isinstance(owner, TableDesc | ViewDesc | TypeDesc):
+        return None
+    fields = tuple(
+        one.collation
+        if one.collation and one.collation.locale
+        else collation_of_fields(catalog, one.type_oid)
+        for one in attributes_of(catalog, oid)
+    )
+    is_deterministic = all(one.deterministic for one in fields if one)
+    return Collation(fields=fields, deterministic=is_deterministic) if any(fields) else None
+
+
+def with_equality_of_fields(catalog: Catalog, type_: SqlType) -> SqlType:
+    """Give a composite type its collation if that changes which values are equal, and return any other as it is."""
+    collation = collation_of_fields(catalog, type_.oid)
+    return type_ if collation is None or collation.deterministic else type_.with_collation(collation)
 
 
 def stored_fields(catalog: Catalog, oid: int, within: tuple[int, ...] = ()) -> tuple[ColumnDesc, ...]:

@@ -367,7 +367,9 @@ class Catalog:
         """Return the last `Correction` with which a database's definitions are stored at a cluster version."""
         database = self.role_or_database(database_id)
         asks_for_15 = isinstance(database, DatabaseDesc) and database.asks_for_results_of_15
-        return min(cluster_version, Correction.RESULTS_OF_18 - 1 if asks_for_15 else ALL_CORRECTIONS)
+        if cluster_version < Correction.COLLATIONS:
+            return cluster_version
+        return Correction.RESULTS_OF_18 - 1 if asks_for_15 else ALL_CORRECTIONS
 
     def collations(self, database_id: int) -> list[CollationDesc]:
         return [one for one in self.contents(database_id) if isinstance(one, CollationDesc)]

@@ -342,7 +342,7 @@ def _collated(found: Operator, actual: Types) -> Operator:
         return found
     test = getattr(operator, WORDS[found.name])
     operand = actual[0]
-    for row in (one for one in actual if any(field.ordering for _, field in one.fields)):
+    for row in (one for one in actual if one.kind == ValueKind.RECORD and _has_collated_fields(one)):
         return replace(found, fn=partial(compare_records, test, sort_key(row) or identity))
     if operand.ordering is None or not found.arg_types[0].sorts_by_collation:
         return found
@@ -351,6 +351,10 @@ def _collated(found: Operator, actual: Types) -> Operator:
         return found
     key = sort_key(type_) or identity
     return replace(found, fn=lambda a, b: test(key(a), key(b)), source=None)
+
+
+def _has_collated_fields(row: SqlType) -> bool:
+    return row.ordering is not None or any(field.ordering for _, field in row.fields)
 
 
 def _infix(name: str, left: SqlType | None, right: SqlType | None) -> str:

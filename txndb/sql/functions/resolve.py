@@ -181,7 +181,7 @@ def bind_polymorphic(declared: tuple[int, ...], actual: Sequence[SqlType]) -> Sq
             continue
         if element is None:
             element = found.base
-        elif found.collation is not None and element.is_collatable and found.oid == element.oid:
+        elif found.oid == element.oid and found.shares_collation_with(element):
             element = element.with_collation(derived((element.collation, found.collation)))
         elif want in _COMPATIBLE:
             element = type_by_oid(_common(element.oid, found.oid) or element.oid)
@@ -214,7 +214,9 @@ def common_type(types: Sequence[SqlType], what: str) -> SqlType:
     If there is none, raise 42804 with `what` as the name of the construct.
     """
     found = _common_type([t for t in types if t.oid != UNKNOWN_OID], what)
-    return found.with_collation(derived(t.collation for t in types)) if found.is_collatable else found
+    if found.is_collatable or found.has_composites:
+        return found.with_collation(derived(t.collation for t in types))
+    return found
 
 
 def _common_type(known: Sequence[SqlType], what: str) -> SqlType:

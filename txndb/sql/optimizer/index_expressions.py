@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -30,6 +31,9 @@ from txndb.sql.plan.logical import Scan
 from txndb.sql.plan.physical import InvertedSearch
 from txndb.sql.types.core import INTEGER_OIDS, TEXT_OIDS
 from txndb.sql.types.representations import ValueKind
+
+_FOUND_BY_ILIKE: Final = ("ascii ~~*", "full ~~*", "icu ~~*")
+"""The variants of ILIKE under a collation whose matches have the trigrams that the plain ILIKE searches for."""
 
 
 def predicate_of(scan: Scan, index: IndexDesc) -> list[Expr]:
@@ -88,7 +92,8 @@ def _have_same_encoding(*exprs: Expr) -> bool:
 def _operator_forms(condition: Expr) -> Iterator[tuple[Expr, str, Expr]]:
     """Yield a binary operator as (left, operator, right), and also commuted if possible."""
     if isinstance(condition, Call) and condition.operator and len(condition.args) == 2:
-        yield condition.args[0], condition.name, condition.args[1]
+        name = "~~*" if condition.name in _FOUND_BY_ILIKE else condition.name
+        yield condition.args[0], name, condition.args[1]
         if condition.name in ("<@", "@>", "&&", "@@", "=", "-|-", "~="):
             yield (
                 condition.args[1],

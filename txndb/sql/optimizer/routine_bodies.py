@@ -22,7 +22,14 @@ from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows
 from txndb.sql.binder.scalar.fields import place_of_field
 from txndb.sql.binder.scalar.variables import TRANSITION, Slots, Variables, argument_slots
 from txndb.sql.binder.scope import BindContext, Scope
-from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, TriggerDesc, ViewDesc
+from txndb.sql.catalog.descriptors import (
+    FunctionDesc,
+    SequenceDesc,
+    TableDesc,
+    TriggerDesc,
+    ViewDesc,
+    column_type,
+)
 from txndb.sql.catalog.names import find_stored_type
 from txndb.sql.catalog.rowtypes import as_fields, attributes_of, row_type_of
 from txndb.sql.catalog.snapshot import Catalog
@@ -118,7 +125,7 @@ def declared_fields(catalog: Catalog, rows: SqlType) -> list[DeclaredType]:
         return [DeclaredType(type_) for _, type_ in rows.fields]
     return [
         DeclaredType(
-            type_by_oid(column.type_oid).with_typmod(column.typmod).with_collation(column.collation),
+            column_type(column),
             column.domain_id,
         )
         for column in attributes_of(catalog, rows.oid)

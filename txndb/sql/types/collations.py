@@ -20,6 +20,8 @@ from txndb.text.deferred_pattern import DeferredPattern
 
 CODE_POINT_COLLATIONS: Final = {"default": 100, "C": 950, "POSIX": 951, "ucs_basic": 12340, "C.UTF-8": 12341}
 """The oids of the collations that need no ICU library. In a database with a locale, "default" uses that locale."""
+ASCII_COLLATIONS: Final = ("C", "POSIX", "ucs_basic")
+"""Under these, only the letters of ASCII have a case."""
 NEWER_COLLATIONS: Final = {"pg_c_utf8": 811, "pg_unicode_fast": 6411, "unicode": 963}
 """The oids of the collations that PostgreSQL 16 to 18 added."""
 FULL_CASE_LOCALE: Final = "PG_UNICODE_FAST"
@@ -48,6 +50,8 @@ class Collation(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether the collation comes from an explicit COLLATE clause, and so takes priority over implicit ones."""
     builtin_locale: str = ""
     """The locale, if the provider is `builtin`."""
+    fields: tuple[Collation | None, ...] = ()
+    """For a composite value, the collations of its fields. Such a collation has no name, and is never stored."""
 
     @property
     def oid(self) -> int:
@@ -55,8 +59,10 @@ class Collation(msgspec.Struct, frozen=True, omit_defaults=True):
         return self.id or fixed or _ICU_OIDS + crc32(self.name.encode()) // 2
 
     @property
-    def ordering(self) -> tuple[str, bool] | None:
+    def ordering(self) -> tuple[object, bool] | None:
         """The properties that determine order and equality, or None if texts compare by code point."""
+        if self.fields:
+            return self.fields, self.deterministic
         return (self.locale, self.deterministic) if self.locale else None
 
     @property
@@ -77,12 +83,18 @@ class Collation(msgspec.Struct, frozen=True, omit_defaults=True):
 DEFAULT: Final = Collation("default")
 INDETERMINATE: Final = Collation("indeterminate")
 """The result of conflicting implicit collations. It causes an error only where a collation is needed."""
+ASCII_COLLATIONS_BY_OID: Final = {CODE_POINT_COLLATIONS[name]: Collation(name) for name in ASCII_COLLATIONS}
 
 
 def icu_locale(system_locale: str) -> str:
     """Return the ICU locale for a locale of the C library such as en_US.UTF-8, or "" for C and POSIX."""
     language = system_locale.partition(".")[0].partition("@")[0]
     return "" if language in ("C", "POSIX") else language.replace("_", "-")
+
+
+def is_system_locale(name: str) -> bool:
+    """Return whether a collation is named after a locale of the C library, such as en_US.utf8."""
+    return _SYSTEM_LOCALE.fullmatch(name) is not None
 
 
 def built_in(name: str) -> Collation | None:
@@ -93,7 +105,7 @@ def built_in(name: str) -> Collation | None:
         return Collation(name, locale="und") if icu.is_installed() else None
     if name in NEWER_COLLATIONS:
         return Collation(name, builtin_locale="C.UTF-8" if name == "pg_c_utf8" else FULL_CASE_LOCALE)
-    locale = icu_locale(name) if _SYSTEM_LOCALE.fullmatch(name) else name.removesuffix("-x-icu")
+    locale = icu_locale(name) if is_system_locale(name) else name.removesuffix("-x-icu")
     if locale == name:
         return None
     icu.collator("und")  # If ICU is missing, report that instead of an unknown collation.
@@ -115,10 +127,14 @@ def built_in_by_oid() -> dict[int, Collation]:
 
 
 def derived(collations: Iterable[Collation | None]) -> Collation | None:
-    """Combine the collations of operands. An explicit one has the highest priority, and the default the lowest."""
+    """Combine the collations of operands. An explicit one ranks highest, and "C" and the default lowest."""
     given = [one for one in collations if one is not None]
+    named = [one for one in given if one.name != DEFAULT.name]
     strongest = (
-        [one for one in given if one.explicit] or [one for one in given if one.name != DEFAULT.name] or given
+        [one for one in given if one.explicit]
+        or [one for one in named if one.name not in ASCII_COLLATIONS]
+        or named
+        or given
     )
     if INDETERMINATE in strongest or len({one.ordering for one in strongest}) > 1:
         if strongest[0].explicit:

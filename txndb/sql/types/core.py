@@ -56,7 +56,7 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
     """The collation of a text type or an array of text. None means the default order, by code point.
 
     The jsonb type is given a collation only where its values are sorted or compared for order (see
-    `binder.scalar.collations`).
+    `binder.scalar.collations`). So is a composite type, unless its collation is nondeterministic.
     """
 
     def with_collation(self, collation: Collation | None) -> SqlType:
@@ -67,14 +67,25 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
         return (type_by_oid(self.element) if self.element else self).category == "S"
 
     @property
-    def sorts_by_collation(self) -> bool:
-        """Whether a collation affects how values sort. This includes jsonb, whose strings always use the database's
-        collation.
-        """
-        return self.is_collatable or JSONB.oid in (self.oid, self.element)
+    def has_composites(self) -> bool:
+        """Whether this is a composite type or `record`, or an array of one."""
+        return (type_by_oid(self.element) if self.element else self).kind == ValueKind.RECORD
 
     @property
-    def ordering(self) -> tuple[str, bool] | None:
+    def sorts_by_collation(self) -> bool:
+        """Whether a collation affects how values sort. This includes composite values, and jsonb, whose strings always
+        use the database's collation.
+        """
+        return self.is_collatable or JSONB.oid in (self.oid, self.element) or self.has_composites
+
+    def shares_collation_with(self, target: SqlType) -> bool:
+        """Whether a cast to `target` keeps this type's collation."""
+        if self.has_composites:
+            return target.oid == self.oid or (target.element or target.oid) == RECORD.oid
+        return target.is_collatable
+
+    @property
+    def ordering(self) -> tuple[object, bool] | None:
         """The collation's ICU locale and whether it is deterministic, or None if the type is not text or sorts by code
         point.
         """

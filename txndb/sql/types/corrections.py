@@ -23,7 +23,9 @@ class Correction(enum.IntEnum):
     """
     ROWS_AND_XML = 22
     """BETWEEN on rows, IS NULL on nested rows, and the functions that read XML."""
-    RESULTS_OF_18 = 23
+    COLLATIONS = 23
+    """Letter case and character classes under a collation, and the collations of a composite value's fields."""
+    RESULTS_OF_18 = 24
     """The results that PostgreSQL 16 to 18 corrected, in a database with FUNCTION_VERSION 15 (`Revision`)."""
 
 

@@ -33,7 +33,8 @@ from txndb.sql.types.ordering import elements, key_form
 from txndb.sql.types.search import matching, queries, vectors
 
 Terms = list[bytes]
-_LITERAL: Final = re.compile(r"(?>[^%_\\]++|\\.)++", re.DOTALL)
+_LITERAL: Final = re.compile(r"(?>[^%_\\\u0130\u0307]++|\\.)++", re.DOTALL)
+"""A run of a pattern's characters. It omits the dotted capital I and its dot, into which ICU's ILIKE splits it."""
 _ESCAPED: Final = re.compile(r"\\(.)", re.DOTALL)
 _PATH_BYTES: Final = 256
 _INDEXED_LABELS: Final = 32

@@ -1,16 +1,17 @@
-"""Sort keys from the system's ICU library, which PostgreSQL uses too. It is loaded when a collation first needs it."""
+"""Sort keys and letter case from the system's ICU library, which PostgreSQL uses too. It is loaded on first use."""
 
 from __future__ import annotations
 
 import ctypes
 import ctypes.util
 import hashlib
+import sys
 import weakref
 from collections.abc import Callable
 from functools import cache, cached_property, lru_cache
 from typing import Any, Final
 
-from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors import FeatureNotSupportedError, InternalError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import LONG_INPUT_LENGTH, check_length, check_room, pause
 
@@ -28,7 +29,15 @@ KEYED_CHARS_MAX: Final = 8 * 1024 * 1024
 _KEY_BYTES_PER_CHAR: Final = 16
 RULES_CHARS_MAX: Final = 10_000
 _DEFAULT: Final = -1
+_CONVERSION: Final = (_INT, ctypes.c_char_p, _INT, ctypes.c_char_p, _INT)
+"""How a function that converts a text begins: with its result, and the buffers of its output and input."""
+_GROWTH_MAX: Final = 3
+"""Case mapping turns no character into more than so many."""
 _SIGNATURES: Final[dict[str, tuple[Any, ...]]] = {
+    "u_strToLower": (*_CONVERSION, ctypes.c_char_p, ctypes.POINTER(_INT)),
+    "u_strToUpper": (*_CONVERSION, ctypes.c_char_p, ctypes.POINTER(_INT)),
+    "u_strToTitle": (*_CONVERSION, _POINTER, ctypes.c_char_p, ctypes.POINTER(_INT)),
+    "u_strFoldCase": (*_CONVERSION, ctypes.c_uint32, ctypes.POINTER(_INT)),
     "u_getVersion": (None, ctypes.c_char_p),
     "u_getUnicodeVersion": (None, ctypes.c_char_p),
     "ucol_open": (_POINTER, ctypes.c_char_p, ctypes.POINTER(_INT)),
@@ -87,6 +96,34 @@ def library_fingerprint() -> str:
     All other collations are derived from the root collation.
     """
     return collator("und").fingerprint if is_installed() else "no ICU library"
+
+
+def mapped_case(function: str, language: str, text: str) -> str:
+    """Apply the SQL function `lower`, `upper`, `initcap` or `casefold` by the rules of a language."""
+    collator("und")  # This reports a missing library.
+    name, *options = {
+        "lower": ("u_strToLower", language.encode()),
+        "upper": ("u_strToUpper", language.encode()),
+        "initcap": ("u_strToTitle", None, language.encode()),
+        "casefold": ("u_strFoldCase", language in ("tr", "az")),
+    }[function]
+    units = _units_of(text)
+    buffer = ctypes.create_string_buffer(_GROWTH_MAX * len(units) + 2)
+    status = _INT(0)
+    convert = _functions()[str(name)]
+    length = convert(buffer, len(buffer) // 2, units, len(units) // 2, *options, ctypes.byref(status))
+    if status.value > 0:
+        raise InternalError(f"ICU failed to convert the case of a text, with status {status.value}")
+    return buffer.raw[: 2 * length].decode(f"utf-16-{sys.byteorder[0]}e", "surrogatepass")
+
+
+def _units_of(text: str) -> bytes:
+    """Return a text as ICU takes it: in UTF-16 with the machine's byte order, and without a byte order mark."""
+    if len(text) > LONG_INPUT_LENGTH:
+        check_length(text, KEYED_CHARS_MAX, "text to compare under an ICU collation")
+        check_room(_KEY_BYTES_PER_CHAR * len(text))
+        pause(len(text) // 64)
+    return text.encode("utf-16", "surrogatepass")[2:]
 
 
 def _with_rules(plain: int, rules: str) -> int:
@@ -159,12 +196,7 @@ class Collator:
 
     def key(self, text: str) -> bytes:
         """Return the sort key of a text. It ends with a zero byte, and contains no other."""
-        if len(text) > LONG_INPUT_LENGTH:
-            check_length(text, KEYED_CHARS_MAX, "text to compare under an ICU collation")
-            check_room(_KEY_BYTES_PER_CHAR * len(text))
-            pause(len(text) // 64)
-        # Use native byte order, and drop the byte order mark.
-        units = text.encode("utf-16", "surrogatepass")[2:]
+        units = _units_of(text)
         size = 2 * len(units) + 16
         while True:
             buffer = ctypes.create_string_buffer(size)

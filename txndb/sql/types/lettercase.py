@@ -1,13 +1,15 @@
-"""Case conversion. Apart from `FULL_MAPPINGS`, it maps each character to exactly one, so that ß stays ß."""
+"""Case conversion. The plain functions map each character to exactly one, so that ß stays ß."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
-from functools import partial
+from functools import cache, partial
+from string import ascii_lowercase, ascii_uppercase
 from typing import Final
 
 from txndb.sql.large_values import CACHED_LENGTH_MAX, FEW_PARTS, joined
+from txndb.sql.types import icu
 
 
 def lower(value: str) -> str:
@@ -89,3 +91,45 @@ FULL_MAPPINGS: Final[dict[str, Callable[[str], str]]] = {
     "initcap": _full_initcap,
 }
 """The functions of the locale PG_UNICODE_FAST, in which ß becomes SS."""
+
+
+def _translating(old: str, new: str, then: Callable[[str], str] = str) -> Callable[[str], str]:
+    table = str.maketrans(old, new)
+    return lambda value: then(value.translate(table))
+
+
+def _by_words(word: str, first: Callable[[str], str], rest: Callable[[str], str]) -> Callable[[str], str]:
+    """Return `initcap` for words that match a pattern, from the mappings of their first and other letters."""
+    pieces = re.compile(f"({word})|(?>(?!{word}).)+", re.DOTALL)
+    return lambda value: joined(
+        "", (first(one[0][0]) + rest(one[0][1:]) if one[1] else one[0] for one in pieces.finditer(value))
+    )
+
+
+_ascii_lower: Final = _translating(ascii_uppercase, ascii_lowercase)
+_ascii_upper: Final = _translating(ascii_lowercase, ascii_uppercase)
+ASCII_MAPPINGS: Final[dict[str, Callable[[str], str]]] = {
+    "lower": _ascii_lower,
+    "upper": _ascii_upper,
+    "casefold": _ascii_lower,
+    "initcap": _by_words("[A-Za-z0-9]+", _ascii_upper, _ascii_lower),
+}
+"""The functions of the locale C."""
+
+_dotted_lower: Final = _translating("I", "\u0131", lower)
+_dotted_upper: Final = _translating("i", "\u0130", upper)
+DOTTED_MAPPINGS: Final[dict[str, Callable[[str], str]]] = {
+    "lower": _dotted_lower,
+    "upper": _dotted_upper,
+    "casefold": _dotted_lower,
+    "initcap": _by_words(r"[^\W_]+", _dotted_upper, _dotted_lower),
+}
+"""The functions of the C library's locales for Turkish and Azerbaijani, which have an i with a dot and one without."""
+
+
+@cache
+def icu_mappings(language: str) -> dict[str, Callable[[str], str]]:
+    """Return the functions of ICU for a language, or for any without rules of its own if that is empty."""
+    if not language:  # Python has the same mappings, and needs no call into the library.
+        return FULL_MAPPINGS | {"initcap": partial(icu.mapped_case, "initcap", "")}
+    return {name: partial(icu.mapped_case, name, language) for name in FULL_MAPPINGS}

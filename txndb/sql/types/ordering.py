@@ -90,6 +90,8 @@ def _usual_key(sql_type: SqlType, key_of: Callable[[SqlType], Key | None]) -> Ke
         return multiranges.order_key if is_multirange(sql_type.oid) else ranges.order_key
     if sql_type.kind != ValueKind.RECORD:
         return values_of(sql_type).order
+    if sql_type.collation is not None and (sql_type.is_nondeterministic or key_of is sort_key):
+        return partial(record_key, collations=sql_type.collation.fields)
     collations = tuple(
         field.collation if field.is_nondeterministic or (field.ordering and key_of is sort_key) else None
         for _, field in (sql_type.fields if sql_type.category != "C" else ())
@@ -203,6 +205,6 @@ def _field_keys(
     types: tuple[SqlType, ...], collations: tuple[Collation | None, ...]
 ) -> tuple[Key | None, ...]:
     return tuple(
-        sort_key(replace(type_, fields=(), collation=collation if type_.is_collatable else None))
+        sort_key(replace(type_, fields=(), collation=collation if type_.sorts_by_collation else None))
         for type_, collation in zip(types, chain(collations, repeat(None)), strict=False)
     )

@@ -14,9 +14,10 @@ A repeated group whose last repetition can match the empty string may be reporte
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextvars import ContextVar
 from functools import partial
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
@@ -26,6 +27,8 @@ from txndb.sql.types.lazy_regexes import LazyMatch, LazyPattern
 from txndb.sql.types.match_time import MOMENT_STEPS, all_matches, timed
 from txndb.text import regex
 
+T = TypeVar("T")
+_IS_FOR_ASCII: Final = ContextVar("is_for_ascii", default=False)
 Match: TypeAlias = "regex.Match[str] | LazyMatch"
 _CHARACTERS_PER_S: Final = 1_000_000
 PATTERN_CHARACTERS_MAX: Final = 16 * 1024
@@ -408,8 +411,17 @@ class Compiled(NamedTuple):
     """If this is set, `pattern` only finds where a match starts."""
 
 
+def call_for_ascii(function: Callable[..., T], *values: object) -> T:
+    """Call a function whose patterns know only the letters of ASCII, as under the collation "C"."""
+    token = _IS_FOR_ASCII.set(True)
+    try:
+        return function(*values)
+    finally:
+        _IS_FOR_ASCII.reset(token)
+
+
 @text_cache(1024, lambda compiled: compiled.size)
-def _compiled(text: str, flags: str, longest: bool) -> Compiled:
+def _compiled(text: str, flags: str, longest: bool, is_for_ascii: bool) -> Compiled:
     if max(len(text), len(flags)) > PATTERN_CHARACTERS_MAX:
         raise _too_complex()
     text, flags = _without_prefix(text, flags)
@@ -423,6 +435,7 @@ def _compiled(text: str, flags: str, longest: bool) -> Compiled:
     choice = translator.ways > 1 or translator.repeats_group
     module_flags = regex.VERSION0 | regex.DOTALL
     module_flags |= regex.IGNORECASE if options.ignore_case else 0
+    module_flags |= regex.ASCII if is_for_ascii else 0
     module_flags |= regex.MULTILINE if options.lines else 0
     module_flags |= regex.POSIX if longest and choice and not translator.lazy else 0
     size = translator.sizes[0]
@@ -457,7 +470,7 @@ def find(value: str, pattern: str, flags: str = "", longest: bool = True) -> Mat
 
     A caller that only asks whether there is a match can pass `longest=False`, to skip the search for the longest one.
     """
-    return _search(_compiled(pattern, flags, longest), value, 0)
+    return _search(_compiled(pattern, flags, longest, _IS_FOR_ASCII.get()), value, 0)
 
 
 def _search(compiled: Compiled, value: str, start: int) -> Match | None:
@@ -477,7 +490,7 @@ def find_all(value: str, pattern: str, flags: str = "", start: int = 0) -> Itera
     """Yield all matches from `start` on. The timeout grows with the text's length."""
     if start > len(value):
         return
-    compiled = _compiled(pattern, flags, True)
+    compiled = _compiled(pattern, flags, True, _IS_FOR_ASCII.get())
     if compiled.lazy is not None and not UNCORRECTED.get():
         while start <= len(value) and (match := _search(compiled, value, start)) is not None:
             yield match
@@ -492,19 +505,19 @@ def find_all(value: str, pattern: str, flags: str = "", start: int = 0) -> Itera
 
 
 def regex_match(value: str, pattern: str) -> bool:
-    return _search(_compiled(pattern, "", False), value, 0) is not None
+    return _search(_compiled(pattern, "", False, _IS_FOR_ASCII.get()), value, 0) is not None
 
 
 def regex_no_match(value: str, pattern: str) -> bool:
-    return _search(_compiled(pattern, "", False), value, 0) is None
+    return _search(_compiled(pattern, "", False, _IS_FOR_ASCII.get()), value, 0) is None
 
 
 def regex_imatch(value: str, pattern: str) -> bool:
-    return _search(_compiled(pattern, "i", False), value, 0) is not None
+    return _search(_compiled(pattern, "i", False, _IS_FOR_ASCII.get()), value, 0) is not None
 
 
 def regex_no_imatch(value: str, pattern: str) -> bool:
-    return _search(_compiled(pattern, "i", False), value, 0) is None
+    return _search(_compiled(pattern, "i", False, _IS_FOR_ASCII.get()), value, 0) is None
 
 
 def similar_to_regex(pattern: str, escape: str = "\\") -> str:

@@ -83,7 +83,7 @@ def coerce(st: BindContext, expr: Expr, target: SqlType, context: Coercion, *, p
     """Coerce an expression to `target`. Without a cast, raise 42846 in an explicit context and else 42804."""
     yield_point()
     source = expr.type
-    if source.collation is not None and target.collation is None and target.is_collatable:
+    if source.collation is not None and target.collation is None and source.shares_collation_with(target):
         target = target.with_collation(source.collation)
     if source == target:
         return expr

@@ -3,8 +3,8 @@
 Invariant: the arguments of a comparison all have the collation that it uses. So an index, a sort or a join can tell
 from the types alone whether it has the same order.
 
-A jsonb value gets the database's collation only where it is ordered. Its index keys stay in the order of code points,
-which serves equality under every default collation.
+A jsonb value gets the database's collation only where it is ordered, and a composite value those of its fields. Their
+index keys stay in the order of code points, which serves equality under every deterministic collation.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from txndb.sql.binder.scalar.coerce import relabel, retype, type_display
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.definitions import node
 from txndb.sql.catalog.descriptors import CollationDesc, ColumnDesc, TableDesc, recorded
+from txndb.sql.catalog.rowtypes import collation_of_fields, with_equality_of_fields
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.functions.definition import Function
 from txndb.sql.parse import ast
@@ -38,18 +39,17 @@ from txndb.sql.plan.expr import (
     Subscript,
     WindowCall,
 )
-from txndb.sql.types import lettercase
 from txndb.sql.types.collations import (
     CODE_POINT_COLLATIONS,
     DEFAULT,
-    FULL_CASE_LOCALE,
     INDETERMINATE,
     NEWER_COLLATIONS,
     Collation,
     built_in,
     derived,
 )
-from txndb.sql.types.core import BPCHAR, NAME, TEXT, UNKNOWN, SqlType
+from txndb.sql.types.core import BPCHAR, NAME, ROW_TYPES, TEXT, UNKNOWN, SqlType
+from txndb.sql.types.corrections import Correction
 from txndb.sql.types.text import collated_search
 
 _PATTERN_ORDER: Final = "relabel to pattern order"
@@ -103,9 +103,14 @@ def bind_collate(st: BindContext, value: Expr, clause: ast.Collate) -> Expr:
     return retype(value, value.type.with_collation(collation))
 
 
+def follows_collations(st: BindContext) -> bool:
+    """Return whether the expression that is being bound has `Correction.COLLATIONS`."""
+    return not isinstance(st.expression, ast.Correctable) or st.corrects(st.expression, Correction.COLLATIONS)
+
+
 def _collations_in(exprs: Sequence[Expr]) -> Iterator[Collation]:
     for expr in exprs:
-        if expr.type.collation is not None:
+        if expr.type.collation is not None and not expr.type.collation.fields:
             yield expr.type.collation
 
 
@@ -114,7 +119,11 @@ def with_derived_collation(st: BindContext, expr: Expr) -> Expr:
 
     It inherits the collation of its operands, or the database's collation if they have none.
     """
-    if expr.type.collation is not None or not isinstance(expr, _COMPUTED) or not expr.type.is_collatable:
+    if expr.type.collation is not None or not isinstance(expr, _COMPUTED):
+        return expr
+    if expr.type.oid >= ROW_TYPES:
+        return replace(expr, type=with_equality_of_fields(st.catalog, expr.type))
+    if not expr.type.is_collatable:
         return expr
     parts = expr.args if isinstance(expr, Aggregate | WindowCall) else expr.children()
     found = derived(_collations_in(parts)) or _default_for(st, (expr, *parts))
@@ -158,7 +167,7 @@ def is_in_pattern_order(key: Expr) -> bool:
 def sorted_value(key: Expr) -> Expr:
     """Strip the cast that gives a sort key its order, so that it can be matched with the select list.
 
-    Only jsonb keys and those of `in_pattern_order` have one. Any other key is returned unchanged.
+    Only jsonb keys, composite ones and those of `in_pattern_order` have one. Any other key is returned unchanged.
     """
     has_own_order = is_in_pattern_order(key) or (key.type.collation and not key.type.is_collatable)
     if isinstance(key, Call) and key.cast and has_own_order:
@@ -201,6 +210,8 @@ def collated(st: BindContext, args: Sequence[Expr], *, for_order: bool = True) -
     An equality test can pass `for_order=False` to leave out the database's default collation, which never affects
     equality.
     """
+    if any(arg.type.has_composites for arg in args):
+        return _with_collations_of_fields(st, args, for_order=for_order)
     found = derived(_collations_in(args)) or (_default_for(st, args) if for_order else None)
     if found == INDETERMINATE:
         hint = "Use the COLLATE clause to set the collation explicitly."
@@ -217,6 +228,18 @@ def collated(st: BindContext, args: Sequence[Expr], *, for_order: bool = True) -
     ]
 
 
+def _with_collations_of_fields(st: BindContext, args: Sequence[Expr], *, for_order: bool) -> list[Expr]:
+    """Cast composite operands to their collation. The cast keeps indexes, whose keys lack it, from being used."""
+    collations = (arg.type.collation or collation_of_fields(st.catalog, arg.type.oid) for arg in args)
+    found = next((one for one in collations if one and one.fields), None)
+    if found is None or (found.deterministic and not for_order):
+        return list(args)
+    collation = found if follows_collations(st) else None
+    return [
+        relabel(arg, arg.type.with_collation(collation)) if arg.type.has_composites else arg for arg in args
+    ]
+
+
 def check_search(name: str, args: Sequence[Expr]) -> None:
     """Reject a substring search under a nondeterministic collation, for which different bytes may be equal."""
     if name in _SEARCHES and not (derived(_collations_in(args)) or DEFAULT).deterministic:
@@ -230,12 +253,7 @@ def for_collation(found: Function, args: Sequence[Expr]) -> Function:
 
     A variant has another name, so that nothing which knows the usual function by its name takes it for that.
     """
-    if found.name in lettercase.FULL_MAPPINGS and found.result.oid == TEXT.oid and found.args[0] == TEXT.oid:
-        if (args[0].type.collation or DEFAULT).builtin_locale == FULL_CASE_LOCALE:
-            return dataclasses.replace(
-                found, name=f"full {found.name}", fn=lettercase.FULL_MAPPINGS[found.name], source=None
-            )
-    elif found.name in collated_search.FUNCTIONS and found.args[0] in (TEXT.oid, BPCHAR.oid):
+    if found.name in collated_search.FUNCTIONS and found.args[0] in (TEXT.oid, BPCHAR.oid):
         collation = derived(_collations_in(args)) or DEFAULT
         if not collation.deterministic:
             search = partial(collated_search.FUNCTIONS[found.name], collation.locale)

@@ -19,7 +19,7 @@ from txndb.sql.binder.definitions.restorer import restore_as_statement
 from txndb.sql.binder.scalar.fields import all_fields, unless_null
 from txndb.sql.binder.scope import BindContext, BindsExprs, Scope
 from txndb.sql.catalog.definitions import node
-from txndb.sql.catalog.descriptors import TypeDesc
+from txndb.sql.catalog.descriptors import TypeDesc, collation_of
 from txndb.sql.catalog.rowtypes import attributes_of
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import And, Call, CheckElements, Col, Const, Expr, IsTest, Let, Operand, transform
@@ -50,7 +50,7 @@ def domain_of(st: BindContext, node: ast.Expr, bound: Expr) -> int:
 
 def base_type(domain: TypeDesc) -> SqlType:
     """Return a domain's base type with its modifier."""
-    return type_by_oid(domain.base_oid).with_typmod(domain.typmod).with_collation(domain.collation)
+    return type_by_oid(domain.base_oid).with_typmod(domain.typmod).with_collation(collation_of(domain))
 
 
 def bind_check(

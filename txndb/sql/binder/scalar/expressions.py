@@ -529,10 +529,11 @@ class ExprBinder:
         if node.kind == "SIMILAR TO":
             escape = self.bind(node.escape) if node.escape else None
             args = [pattern] if escape is None else [pattern, escape]
-            converted = self.function("similar_to_escape", args, node.pos)
+            converted = with_derived_collation(self.st, self.function("similar_to_escape", args, node.pos))
             return self.operator("!~" if node.negated else "~", arg, converted, node.pos)
         if node.escape is not None:
-            pattern = self.function("like_escape", [pattern, self.bind(node.escape)], node.pos)
+            escaped = self.function("like_escape", [pattern, self.bind(node.escape)], node.pos)
+            pattern = with_derived_collation(self.st, escaped)
         op = ("!" if node.negated else "") + ("~~" if node.kind == "LIKE" else "~~*")
         return self.operator(op, arg, pattern, node.pos)
 

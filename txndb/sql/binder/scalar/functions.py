@@ -156,7 +156,7 @@ def _coerce_arguments(st: BindContext, args: Sequence[Expr], found: Builtin) -> 
 
 
 def _call(st: BindContext, args: Sequence[Expr], found: builtin.Function) -> Call:
-    found = for_collation(found, args)
+    found = for_letter_case(st, for_collation(found, args), args)
     coerced = _coerce_arguments(st, args, found)
     found, is_unlike_stored = revised(st, found, coerced)
     if found.takes_search_objects:
@@ -217,10 +217,13 @@ def make_operator(st: BindContext, name: str, left: Expr | None, right: Expr) ->
         found = builtin.resolve_operator(name, left.type, right.type, _user_ranges(st, (left, right)))
     else:
         found = builtin.resolve_operator(name, left.type if left is not None else None, right.type)
-    call = _call(st, (right,) if left is None else (left, right), found)
+    operands = (right,) if left is None else (left, right)
+    call = _call(st, operands, found)
     if call.name in WORDS and call.args[0].type.sorts_by_collation:
-        left, right = collated(st, call.args, for_order=call.name not in ("=", "<>"))
-        if left.type.collation or right.type.collation:
+        # As `record`, an operand would not tell its composite type.
+        operands = operands if call.args[0].type.has_composites else call.args
+        left, right = collated(st, operands, for_order=call.name not in ("=", "<>"))
+        if any(arg.type.collation for arg in (left, right, *operands)):
             return _call(st, (left, right), builtin.resolve_operator(name, left.type, right.type))
     return with_derived_collation(st, call)
 
@@ -663,7 +666,7 @@ def bind_set(
         matches = msgspec.structs.replace(
             rows, type=RECORD, fn=lambda *values: list(rows.fn(*values)), volatility="s"
         )
-        if (older := as_defined(st, call, matches)) is not matches:
+        if (older := as_defined(st, call, matches)) is not matches or rows.name != name:
             return CATALOG_ROWS, (older,), columns
     if any(
         function.revision and len(args) >= len(function.arg_types) - function.optional

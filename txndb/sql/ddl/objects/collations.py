@@ -10,7 +10,7 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.scalar.collations import find_collation, user_collation
 from txndb.sql.binder.scope import must_be_here, target_schema_id
-from txndb.sql.catalog.descriptors import CollationDesc, ColumnDesc, TableDesc, TypeDesc
+from txndb.sql.catalog.descriptors import CollationDesc, ColumnDesc, TableDesc, TypeDesc, collation_of
 from txndb.sql.catalog.key_versions import with_local_key_version
 from txndb.sql.catalog.parameters import boolean
 from txndb.sql.catalog.snapshot import Catalog
@@ -148,9 +148,11 @@ def with_collation(c: DdlContext, desc: T, collation: Collation | None) -> T:
     """Return a column or domain descriptor with its collation set.
 
     If `collation` is None, the collation of its domain applies, or else the database's default. A built-in collation
-    that does not affect the sort order is only recorded for the system catalogs to show.
+    that does not affect the sort order is only recorded as an option, which `collation_of` reads.
     """
     type_ = type_by_oid(desc.type_oid if isinstance(desc, ColumnDesc) else desc.base_oid)
+    if collation is not None and collation.fields:
+        collation = None
     if collation == INDETERMINATE:
         raise sql_error(
             SqlState.INDETERMINATE_COLLATION,
@@ -159,7 +161,7 @@ def with_collation(c: DdlContext, desc: T, collation: Collation | None) -> T:
     default = c.catalog.default_collation(c.info.database_id)
     domain = c.catalog.by_id(desc.domain_id)
     if collation is None and isinstance(domain, TypeDesc):
-        collation = domain.collation
+        collation = collation_of(domain)
     elif collation is None and type_.is_collatable and type_.oid != NAME.oid:
         collation = default
     is_plain = collation is None or not (

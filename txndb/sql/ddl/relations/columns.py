@@ -68,6 +68,7 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Const, Expr, is_volatile
 from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import BPCHAR, INTEGER_OIDS, NUMERIC, TEXT_OIDS, reads_names
+from txndb.sql.types.corrections import Correction
 
 
 def with_free(table: TableDesc, name: str) -> TableDesc:
@@ -214,6 +215,8 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
         )
     value = assign(c.statement(), _converted(c, table, new, action), new)
     new = _with_default(c, old, new)
+    is_checked = any(old.position in check.expression.own_columns for check in table.checks)
+    using |= is_checked and column_type(old).collation != column_type(new).collation
     rewrites = bool(action.using or using or domain_id) or not _needs_no_rewrite(
         column_type(old), column_type(new)
     )
@@ -275,11 +278,14 @@ def _retyped(c: DdlContext, table: TableDesc, new: ColumnDesc) -> TableDesc:
 
     As in PostgreSQL, constants in those expressions keep their types.
     """
+    # No stored value relies on how an expression has ignored a collation that the column is only now getting.
+    has_new_collation = column_type(new).collation != column_type(table.column_at(new.position)).collation
+    corrections = Correction.COLLATIONS if has_new_collation else 0
 
     def draft(_part: object, _field: str, one: Definition) -> Definition:
         if new.position not in one.own_columns:
             return one
-        return Draft(with_kept_casts(c, table, new, restore(c.catalog, one, table)))
+        return Draft(with_kept_casts(c, table, new, restore(c.catalog, one, table, corrections)))
 
     return with_drafts_defined(c, with_definitions(table.with_column(new), draft))
 

@@ -13,6 +13,7 @@ from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, colu
 from txndb.sql.catalog.inheritance import children_of, storage_tables_of
 from txndb.sql.catalog.key_versions import has_outdated_keys, without_key_version
 from txndb.sql.catalog.range_types import range_types
+from txndb.sql.catalog.rowtypes import with_equality_of_fields
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.expressions.definitions import bind_index_expression
@@ -181,7 +182,7 @@ def _class_of(name: str, type_: SqlType, method: IndexMethod) -> OperatorClass |
 
 def check_key_types(c: DdlContext, before: Catalog) -> None:
     """Refuse keys and indexes, in the tables that changed since `before`, whose entries could not be kept in order."""
-    for _, table in c.changes_since(before):
+    for old, table in c.changes_since(before):
         for index in table.named_indexes if isinstance(table, TableDesc) else ():
             assert isinstance(table, TableDesc)
             for column in map(table.column_at, index.columns):
@@ -189,6 +190,16 @@ def check_key_types(c: DdlContext, before: Catalog) -> None:
                     type_ = type_by_oid(column.type_oid)
                     message = f'data type {type_} has no default operator class for access method "btree"'
                     raise sql_error(SqlState.UNDEFINED_OBJECT, message)
+                is_new = not isinstance(old, TableDesc) or index not in old.all_indexes
+                if (
+                    is_new
+                    and column.fields
+                    and with_equality_of_fields(c.catalog, column_type(column)).collation
+                ):
+                    raise FeatureNotSupportedError(
+                        "indexes over composite values with a nondeterministic collation are not supported",
+                        hint="Index the fields instead.",
+                    )
                 if _has_collated_ranges(
                     c.catalog, column
                 ):  # The index could not tell when ICU changes their order.

@@ -206,7 +206,9 @@ def _is_free(expr: Expr) -> bool:
 
 
 def _uses_collation(expr: Expr) -> bool:
-    """Whether an operation compares by a collation, which a program cannot express."""
+    """Whether an operation compares by a collation, or is a collation's variant, which a program cannot express."""
+    if isinstance(expr, Call) and expr.operator and " " in expr.name and "~" in expr.name:
+        return True
     orders = isinstance(expr, Call) and expr.name in ("<", "<=", ">", ">=")
     return any(arg.type.is_nondeterministic or (orders and arg.type.ordering) for arg in expr.children())
 

@@ -224,7 +224,7 @@ class IsDistinct(Expr, frozen=True, eq=False):
 LikeKind = Lit["LIKE", "ILIKE", "SIMILAR TO"]
 
 
-class Like(Expr, frozen=True, eq=False):
+class Like(Correctable, frozen=True, eq=False):
     kind: LikeKind
     arg: Expr
     pattern: Expr
