@@ -30,7 +30,7 @@ PAGE = ROOT / "docs/reference/without-effect.md"
 INTRODUCTION = """# Accepted without effect
 
 txndb accepts these options and settings so that schemas, dumps and clients written for PostgreSQL work, but they do not
-change what it does. Where relying on one would lead to wrong results, the statement sends a WARNING.
+change what it does. Those whose absence you might notice send a WARNING.
 
 This page is generated from [`without_effect.toml`](../../txndb/sql/catalog/without_effect.toml) by
 `TXNDB_REWRITE_GOLDEN=1 pytest tests/sql/test_without_effect.py`.

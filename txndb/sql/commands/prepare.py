@@ -192,7 +192,7 @@ async def discard(
         session.context.settings.discard()
         session.transactions.settings_changed()
     if node.target in ("ALL", "TEMP"):
-        await session.temporary.drop()
+        await session.temporary.drop(block)
     if node.target in ("ALL", "SEQUENCES"):
         session.context.sequences.reset()
     return Result(f"DISCARD {node.target}")

@@ -27,7 +27,7 @@ from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Any, Final, Protocol
 
-from txndb.errors import InFailedTransactionError, TxndbError, sql_error
+from txndb.errors import InFailedTransactionError, TxndbError, best_effort, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.resources.limits import STATEMENT_TURN_STEPS
@@ -299,7 +299,8 @@ class Session:
             self.context.locks.close()
             self.context.settings.discard(kept_names_max=0)
             try:
-                await self.temporary.drop()
+                with best_effort():  # They remain if the cluster is unreachable.
+                    await self.temporary.drop(None)
             finally:
                 self.temporary.forget()
             await drop_temporary_slots(self.services.kv, self.context.info)

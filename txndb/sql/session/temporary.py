@@ -13,7 +13,6 @@ from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from typing import Final, Literal
 
-from txndb.errors import best_effort
 from txndb.memory.budget import MemoryKind
 from txndb.memory.holdings import Charge, Holdings
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, TableDesc
@@ -128,12 +127,11 @@ class TemporaryTables:
         finally:
             self._env.is_replica = was_replica
 
-    async def drop(self) -> None:
-        """Drop all temporary tables, for DISCARD TEMP or at session end. They remain if the cluster is unreachable."""
+    async def drop(self, block: Block | None) -> None:
+        """Drop all temporary objects, in the given transaction or in their own."""
         if self._info.temporary:
-            with best_effort(), self._info.backend.identity.acting_as(None, ROOT_ROLE_ID):
-                await self._run(f'DROP SCHEMA IF EXISTS "{self._info.temporary}" CASCADE', None)
-            self.on_commit.clear()
+            with self._info.backend.identity.acting_as(None, ROOT_ROLE_ID):
+                await self._run(f'DROP SCHEMA IF EXISTS "{self._info.temporary}" CASCADE', block)
 
 
 _NAME: Final = re.compile(rf"{PREFIX}(\d+)_(\d+)\Z")
