@@ -144,12 +144,18 @@ class ForeignKeyTables:
         async def read() -> tuple[set[int], set[int]]:
             seen = await _read(client)
             if exports:
-                self._exported = (await client.statement("SELECT pg_export_snapshot()")).rows[0][0], seen
+                [(identifier,)] = (await client.statement("SELECT pg_export_snapshot()")).rows
+                if (again := await _read(client)) != seen:
+                    self.problems.append(
+                        f"the exporter of snapshot {identifier} read {seen}, and then {again}"
+                    )
+                self._exported = identifier, seen
                 await asyncio.sleep(_PAUSE_S)
             return seen
 
         async def perform() -> None:
-            parents, named = await client.transaction(read, _SNAPSHOT)
+            begin = self.rng.choice((_SNAPSHOT, "BEGIN")) if exports else _SNAPSHOT
+            parents, named = await client.transaction(read, begin)
             if not named <= parents:
                 self.problems.append(f"children reference the parents {named}, but only {parents} exist")
 

@@ -53,6 +53,10 @@ class Migration(msgspec.Struct, frozen=True):
 
 MIGRATIONS: Final = {
     "add-column": Migration([_ADD_COLUMN, _DROP_COLUMN]),
+    "rename": Migration(
+        [["ALTER TABLE {table} RENAME TO away_{n}", "ALTER TABLE away_{n} RENAME TO {table}"]],
+        runs_alone=True,
+    ),
     "backfill": Migration(
         [
             [_ADD_COLUMN, "UPDATE {table} SET note_{n} = {column}", "CREATE INDEX ON {table} (note_{n})"],

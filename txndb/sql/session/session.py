@@ -33,13 +33,14 @@ from txndb.primitives.datum import Datum
 from txndb.resources.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.activity import Connection
+from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.backups import BackupStatement
 from txndb.sql.parse.ast.routines import CallProcedure
 from txndb.sql.replication.slots import drop_temporary_slots
 from txndb.sql.session.api import ColumnInfo, Notice, Result
 from txndb.sql.session.blocks.block import Block
-from txndb.sql.session.configuration.settings import MESSAGE_LEVELS, SETTINGS, StoredValue
+from txndb.sql.session.configuration.settings import MESSAGE_LEVELS, StoredValue
 from txndb.sql.session.configuration.timeouts import Bound
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.ending import end_statement

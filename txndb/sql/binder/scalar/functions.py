@@ -217,7 +217,7 @@ def make_operator(st: BindContext, name: str, left: Expr | None, right: Expr) ->
         found = builtin.resolve_operator(name, left.type, right.type, _user_ranges(st, (left, right)))
     else:
         found = builtin.resolve_operator(name, left.type if left is not None else None, right.type)
-    operands = (right,) if left is None else (left, right)
+    operands: tuple[Expr, ...] = (right,) if left is None else (left, right)
     call = _call(st, operands, found)
     if call.name in WORDS and call.args[0].type.sorts_by_collation:
         # As `record`, an operand would not tell its composite type.
