@@ -475,6 +475,10 @@ class Txn(ReadView, Protocol):
     def yield_ts(self) -> Timestamp:
         """The timestamp at which the transaction has become a snapshot, or 0 if it has not."""
 
+    @property
+    def yielded_ts(self) -> Timestamp | None:
+        """The timestamp of the snapshot that the transaction has become, if it has."""
+
     def allow_reclaim(self) -> None:
         """Let the transaction's locks outlive their leaders (rule Y1). Call this before the first request."""
 

@@ -257,6 +257,10 @@ class Transaction:
     def yield_ts(self) -> Timestamp:
         return self.attempt.yielding.read_ts
 
+    @property
+    def yielded_ts(self) -> Timestamp | None:
+        return self.attempt.yielding.read_ts or None
+
     # --- writing
 
     @property

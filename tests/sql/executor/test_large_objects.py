@@ -103,10 +103,11 @@ def test_files_are_refused_and_so_is_a_partition_key_of_regclass() -> None:
         ("REVOKE SELECT ON LARGE OBJECT 7 FROM clerk", 7, False),
         ("SELECT lo_unlink(7)", 7, False),
         ("SELECT lo_unlink(8); SET ROLE clerk; SELECT lo_create(8)", 8, False),
-        ("GRANT SELECT ON LARGE OBJECT 8 TO clerk", 8, True),
+        ("GRANT SELECT ON LARGE OBJECT 8 TO clerk", 8, False),
+        ("GRANT UPDATE ON LARGE OBJECT 7 TO clerk", 7, True),
     ],
 )
-def test_historical_read_has_todays_privileges(change: str, oid: int, may_read: bool) -> None:
+def test_historical_read_needs_the_privileges_of_then_and_now(change: str, oid: int, may_read: bool) -> None:
     async def run() -> None:
         db = Database()
         root = await db.session()

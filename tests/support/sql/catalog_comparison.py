@@ -160,7 +160,8 @@ BUILT_IN_ROWS = {
     "relation": "SELECT relname, relnamespace::regnamespace, relkind FROM pg_class WHERE relkind IN ('r', 'v')",
     "column": """SELECT relname || '.' || attname, attnum FROM pg_class c JOIN pg_attribute ON attrelid = c.oid
         WHERE relkind IN ('r', 'v') AND attnum > 0""",
-    "role": "SELECT rolname, oid, rolcanlogin, rolinherit FROM pg_roles WHERE rolname ~ '^pg_'",
+    "role": """SELECT rolname, oid, rolcanlogin, rolinherit FROM pg_roles
+        WHERE rolname ~ '^pg_' AND rolname <> 'pg_read_history'""",
     "collation": """SELECT collname, oid, collprovider, collencoding, collisdeterministic FROM pg_collation
         WHERE oid < 10000""",
     "type": """SELECT typname, oid, typlen, typtype, typcategory, typalign, typstorage, typbyval, typcollation

@@ -2,7 +2,7 @@
 
 The objects are selected and created as for a backup, and their rows are copied from a snapshot as for a template. All
 of it is one transaction. A table that still exists, but is empty, is refilled instead (`refill`). What other
-objects lost with a dropped table comes back last (`lost_dependents`).
+objects lost with a dropped table comes back last (`lost_dependents`). Everything gets its latest privileges.
 
 Unlike a backup, the history is open to roles other than superusers. They may bring back only what they owned both at
 the chosen time and last, and only where they may create it (rule S5).
@@ -19,6 +19,7 @@ from txndb.sql.backup import refill
 from txndb.sql.backup.changed_functions import follow_changed_domains
 from txndb.sql.backup.dependent_statements import statement_to_join
 from txndb.sql.backup.in_database import run_in_database
+from txndb.sql.backup.latest_privileges import LatestPrivileges
 from txndb.sql.backup.lost_dependents import read_past_catalog, restore_dependents, run_statements
 from txndb.sql.backup.request import RestoreRequest
 from txndb.sql.backup.restore import assign_ids, moved_indexes, publish_objects
@@ -40,7 +41,6 @@ from txndb.sql.catalog.descriptors import (
     TableDesc,
     TablespaceDesc,
 )
-from txndb.sql.catalog.history import descriptor_versions
 from txndb.sql.catalog.inheritance import children_of, hierarchy_of
 from txndb.sql.catalog.large_objects import LargeObjectStore
 from txndb.sql.catalog.snapshot import Catalog
@@ -56,11 +56,19 @@ async def restore_from_history(c: DdlContext, request: RestoreRequest, view: Sna
     before = c.catalog
     whole = await read_past_catalog(c, view)
     temporary = {one.id for one in whole.descriptors.values() if temporary_schema_of(whole, one)}
-    past = whole.with_changes((), temporary)
+    latest = LatestPrivileges(whole.with_changes((), temporary))
+    past = await latest.read(c.kv.snapshot(), view.fix())
     emptied = _surviving_tables(c, request, past)
     selection = Selection(past, c.catalog, has_large_objects=True, is_own_history=True)
     request.select(selection, None, {table.id for table in emptied})
-    await _check_sources(c, view, [*selection.made.values(), *emptied], temporary)
+    sources = [*selection.made.values(), *emptied]
+    _check_sources(c, sources, temporary)
+    for source in sources:
+        _must_own(c, whole.descriptors.get(source.id, source))
+        for name in latest.omitted_policies.get(source.id, ()) if source.id in selection.made else ():
+            c.warn(
+                f'policy "{name}" is not restored, because the latest policies of "{source.name}" do not fit it'
+            )
     await _check_large_objects(c, view, selection)
     _check_destinations(c, selection)
 
@@ -77,6 +85,8 @@ async def restore_from_history(c: DdlContext, request: RestoreRequest, view: Sna
     for table in emptied:
         await refill.insert_old_rows(c, keeper, past, table)
     ids = await publish_objects(c, selection, ids, counters)
+    for database in selection.with_large_objects:
+        await latest.update_large_objects(c, view, database, ids)
     await _attach_to_refilled(c, past, emptied, ids)
     await follow_changed_domains(c, past, emptied)
     for table in emptied:
@@ -139,9 +149,7 @@ async def _attach_to_refilled(
                 await run_in_database(c, parent.database_id, partial(run_statements, c, [sql]))
 
 
-async def _check_sources(
-    c: DdlContext, view: Snapshot, sources: list[Descriptor], temporary: Collection[int]
-) -> None:
+def _check_sources(c: DdlContext, sources: list[Descriptor], temporary: Collection[int]) -> None:
     """Check that the user may bring these objects back, and that they were whole."""
     for source in sources:
         _must_own(c, source)
@@ -150,11 +158,6 @@ async def _check_sources(
         if not referenced_ids(source).isdisjoint(temporary):
             message = f'"{source.name}" depended on a temporary object at that time'
             raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, message, hint="Choose another time.")
-    if not c.acl_checker.superuser:
-        source_ids = {source.id for source in sources}
-        async for version in descriptor_versions(c.kv.snapshot(), view.fix()):
-            if version.descriptor.id in source_ids and version.successor is None:
-                _must_own(c, version.descriptor)
 
 
 async def _check_large_objects(c: DdlContext, view: Snapshot, selection: Selection) -> None:

@@ -40,6 +40,8 @@ class ProtectedTimestamp(msgspec.Struct, frozen=True, omit_defaults=True):
     """If this is not empty, all other tables are spared."""
     process_id: int = 0
     """For the *hold* of a node's running work (rule Z5), the session that needs the oldest versions."""
+    taker: tuple[int, int, Timestamp] | None = None
+    """For snapshots of `txndb_partitions`: the role that has taken them, their table, and the timestamp of the last."""
 
     def is_in_force(self, now_us: int, backup_hold_us: int) -> bool:
         if self.until:
@@ -78,21 +80,40 @@ async def read_protections_in_force(kv: KV) -> list[ProtectedTimestamp]:
     return [protected for protected in protections if protected.is_in_force(now_us, kv.limits.backup_hold_us)]
 
 
-async def protect_until(kv: KV, tables: Mapping[int, Iterable[int]], at: Timestamp, until: Timestamp) -> None:
+async def read_snapshot_takers(kv: KV, at: Timestamp) -> frozenset[tuple[int, int]]:
+    """Return the pairs of a role and a table whose snapshots by `txndb_partitions` include the timestamp."""
+    pages = kv.snapshot().scan(_TIMED, prefix_end(_TIMED))
+    protections = [_decode(value) async for page in pages for _, value in page]
+    now = make_timestamp(kv.clock.time.now_us())
+    return frozenset(
+        one.taker[:2]
+        for one in protections
+        if one.taker and one.at <= at <= one.taker[2] and now <= one.until
+    )
+
+
+async def protect_until(
+    kv: KV, tables: Mapping[int, Iterable[int]], at: Timestamp, until: Timestamp, *, taker_id: int = 0
+) -> None:
     """Store timed protections. `tables` maps each table's id to the ids of the tables that store its rows.
 
     Any reader may ask for one, so their number must not grow with the requests. A row therefore serves all requests
-    for its table in one period, with their earliest timestamp and their latest end.
+    for its table in one period, with their earliest timestamp and their latest end. The role `taker_id` has rows
+    of its own, which let it read these snapshots.
     """
     period = physical_us(at) // max(1, kv.limits.backup_hold_us // TIMED_PERIODS)
     table_ids = sorted(tables)
-    keys = [_TIMED + table_id.to_bytes(8, "big") + period.to_bytes(8, "big") for table_id in table_ids]
+    suffix = period.to_bytes(8, "big") + (taker_id.to_bytes(8, "big") if taker_id else b"")
+    keys = [_TIMED + table_id.to_bytes(8, "big") + suffix for table_id in table_ids]
 
     async def write(txn: Txn) -> None:
         for table_id, key, value in zip(table_ids, keys, await txn.get(keys, Lock.EXCLUSIVE), strict=True):
             old = ProtectedTimestamp(at, ()) if value is None else _decode(value)
             only = tuple(sorted({table_id, *tables[table_id], *old.only}))
-            merged = ProtectedTimestamp(min(at, old.at), (), until=max(until, old.until), only=only)
+            taker = (taker_id, table_id, max(at, old.taker[2]) if old.taker else at) if taker_id else None
+            merged = ProtectedTimestamp(
+                min(at, old.at), (), until=max(until, old.until), only=only, taker=taker
+            )
             txn.put(key, msgspec.msgpack.encode(merged))
         await txn.commit()
 

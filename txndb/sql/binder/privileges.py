@@ -44,7 +44,7 @@ class RelationPrivileges:
             if isinstance(self.relation, SequenceDesc):
                 self.acl_checker.must_have(self.relation, privilege)
             elif not self.acl_checker.has_columns(self.relation, privilege, positions):
-                raise denied(self.relation)
+                raise denied(self.relation, self.acl_checker.catalog)
 
 
 class RequiredPrivileges:

@@ -1065,6 +1065,7 @@ WRITE_ALL_DATA_ID: Final = 6182
 READ_ALL_STATS_ID: Final = 3375
 SIGNAL_BACKEND_ID: Final = 4200
 MAINTAIN_ID: Final = 6337
+READ_HISTORY_ID: Final = 9900
 BUILT_IN_ROLES: Final = {
     role.id: role
     for role in (
@@ -1080,9 +1081,10 @@ BUILT_IN_ROLES: Final = {
         plain_role(4550, "pg_use_reserved_connections"),
         plain_role(6304, "pg_create_subscription"),
         plain_role(6392, "pg_signal_autovacuum_worker"),
+        plain_role(READ_HISTORY_ID, "pg_read_history"),
     )
 }
-"""PostgreSQL's predefined roles by oid. They are not stored, and never change."""
+"""The predefined roles by oid. All but `pg_read_history` are PostgreSQL's. They are not stored, and never change."""
 
 
 class EnumLabel(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Container
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Container
 from typing import Final, NamedTuple
 
 import msgspec
@@ -43,6 +43,17 @@ async def descriptor_versions(view: Snapshot, since: Timestamp) -> AsyncIterator
             if descriptor is not None:
                 yield DescriptorVersion(descriptor, until, successor)
             until, successor = Timestamp(written_at), descriptor
+
+
+async def last_descriptors(view: Snapshot, since: Timestamp, ids: Collection[int]) -> dict[int, Descriptor]:
+    """Return the present or last state of each of these objects, which must have existed at `since`."""
+    last: dict[int, Descriptor] = {}
+    span = descriptor_key(min(ids)), descriptor_key(max(ids) + 1)
+    async for page in view.history(*span, Period(since, whole=True)):
+        for key, _, value in _decode_page(page):
+            if value and (object_id := id_in_key(key)) in ids and object_id not in last:
+                last[object_id] = decode_descriptor(value)
+    return last
 
 
 async def commit_timestamps(view: Snapshot) -> AsyncIterator[list[tuple[int, int]]]:

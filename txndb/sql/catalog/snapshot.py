@@ -91,6 +91,27 @@ RECENT_KEYS_MAX: Final = 256
 """A catalog remembers the keys of this many changes that led to it, if each had at most that many keys."""
 _FUNCTIONS: Final = "functions"
 _BUILT_IN_ROLES: Final = {role.name: role for role in BUILT_IN_ROLES.values()}
+_OTHER_TIMES: Final = "other times"
+
+
+class ChosenTime(NamedTuple):
+    """The time of AS OF SYSTEM TIME, as far as privileges depend on it."""
+
+    is_recent: bool
+    """Whether it is no older than that of a follower read."""
+    snapshot_takers: frozenset[tuple[int, int]] = frozenset()
+    """The ids of the roles that have called `txndb_partitions` at that time, each with the id of a table."""
+
+
+class OtherTimes(NamedTuple):
+    """What a reader of the past must satisfy besides the privileges in its own catalog (rule S2)."""
+
+    then: Catalog | None = None
+    """The catalog at the snapshot's timestamp, if the reader's own has later privileges."""
+    now: Catalog | None = None
+    """The present catalog, if privileges have changed since the reader's transaction began."""
+    chosen: ChosenTime | None = None
+    """This is None if the snapshot is the transaction's own, or an imported one."""
 
 
 class Catalog:
@@ -108,6 +129,7 @@ class Catalog:
         "memo",
         "newer_facts",
         "noted",
+        "other_times",
         "reused",
         "stamp",
         "version",
@@ -141,6 +163,7 @@ class Catalog:
         """
         self.newer_facts: FactsByTable = {}
         """What plans must not rely on, because they read a snapshot that is older than this catalog (rule S3)."""
+        self.other_times: OtherTimes | None = None
         self.descriptors: PersistentMap[int, Descriptor] = _NOTHING
         """The descriptors by id. Reading them here adds nothing to the read set."""
         self._named: PersistentMap[LookupKey, tuple[Descriptor, ...]] = _NOTHING
@@ -199,6 +222,7 @@ class Catalog:
         made.derived = self.derived
         made.memo = self.memo
         made.newer_facts = self.newer_facts
+        made.other_times = self.other_times
         made.descriptors = self.descriptors
         made._edges = self._edges
         made.highest_id = self.highest_id
@@ -265,7 +289,7 @@ class Catalog:
 
     def entry(self, key: LookupKey) -> object:
         """Return the catalog's entry for a look-up key. Its identity changes whenever the look-up's result does."""
-        return self._named.get(key) or self._groups.get(key)
+        return self._named.get(key) or (self.other_times if key is _OTHER_TIMES else self._groups.get(key))
 
     def ids_under(self, key: LookupKey) -> Collection[int]:
         """Return the ids of the objects that a look-up key finds. This adds nothing to the read set."""
@@ -481,6 +505,11 @@ class Catalog:
             self.note_inputs((object_id,))
         return self.descriptors.get(object_id) or BUILT_IN_ROLES.get(object_id)
 
+    def look_up_other_times(self) -> OtherTimes | None:
+        """Return `other_times`, and make the cached value that is being computed depend on it."""
+        self.note_inputs((_OTHER_TIMES,))
+        return self.other_times
+
     def newer_facts_of(self, table_id: int) -> NewerFacts | None:
         """Return what a scan of a table must not rely on, if there is anything (rule S3)."""
         self.note_inputs((table_id,))
@@ -592,6 +621,15 @@ class Catalog:
         """Return a catalog with descriptors replaced, added and removed."""
         made = self.tracking(self.noted)
         made._apply(dict.fromkeys(dropped) | {descriptor.id: descriptor for descriptor in put})
+        return made
+
+    def with_other_times(self, other_times: OtherTimes | None) -> Catalog:
+        """Return this catalog under other restrictions. It shares no cached decision on a privilege with this one."""
+        made = self.tracking(None)
+        made.other_times = other_times
+        made.stamp = object()
+        made.derived = {}
+        made._recent = ()
         return made
 
     def with_newer_facts(self, facts: FactsByTable) -> Catalog:

@@ -450,7 +450,7 @@ class CatalogContext(msgspec.Struct, eq=False):
             kept = self.catalog.derived[key] = allowed, noted
         self.catalog.note(kept[1])
         if not kept[0]:
-            raise denied(found)
+            raise denied(found, self.catalog)
 
 
 @dataclass(slots=True, eq=False, kw_only=True)

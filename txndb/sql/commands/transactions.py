@@ -35,7 +35,7 @@ async def begin(
         )
     await modes.set_modes(transactions, block, node.modes, params)
     if transactions.current is not None:  # setting the modes may have replaced the block
-        transactions.current.explicit = True
+        transactions.current.explicit = transactions.current.catalog_use.follows_privileges = True
     return Result(tag)
 
 

@@ -16,7 +16,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import wait
-from txndb.sql.catalog.acl.lists import SELECT, UPDATE, new_acl
+from txndb.sql.catalog.acl.lists import SELECT, UPDATE, acl_of, common, new_acl
 from txndb.sql.catalog.descriptors import FIRST_USER_ID
 from txndb.sql.catalog.large_objects import LargeObject, LargeObjectStore, undefined_large_object
 from txndb.sql.catalog.open_objects import OpenObject
@@ -73,7 +73,7 @@ class LargeObjectCall:
         return large_object and await self._with_present_privileges(large_object)
 
     async def _with_present_privileges(self, large_object: LargeObject) -> LargeObject:
-        """Give an object that a historical read has found the privileges that it has today (rule S2).
+        """Give an object that a historical read has found only the privileges that it has today too (rule S2).
 
         Only superusers may read one that is gone. That also holds if its owner has changed, because any role can create
         an object with the oid of a deleted one.
@@ -84,7 +84,9 @@ class LargeObjectCall:
         today = await self._store.find(view, large_object.oid)
         if today is None or today.owner_id != large_object.owner_id:
             return replace(large_object, acl=())
-        return replace(large_object, acl=today.acl)
+        if today.acl == large_object.acl:
+            return large_object
+        return replace(large_object, acl=common(acl_of(today), acl_of(large_object)))
 
     async def _existing(self, view: ReadView, oid: int) -> LargeObject:
         large_object = await self._store.find(view, oid)

@@ -18,6 +18,7 @@ from txndb.primitives.datum import Datum
 from txndb.primitives.ids import Timestamp
 from txndb.sql.parse import ast
 from txndb.sql.session.blocks.block import WEAK_LEVELS, Block
+from txndb.sql.session.blocks.present_privileges import chosen_time
 from txndb.sql.session.parameters import TRANSACTION_PARAMETERS
 from txndb.sql.session.planning.asof import as_of_timestamp
 from txndb.sql.session.transactions import Transactions
@@ -67,8 +68,10 @@ async def _load_historical_catalog(block: Block) -> None:
     """If the transaction reads at a past timestamp, load the catalog as of that time for all its statements
     (rule S2).
     """
-    if block.snapshot is not None and block.snapshot.timestamp is not None:
-        await block.catalog_use.current_catalog(past=True)
+    if block.snapshot is not None and (read_ts := block.snapshot.timestamp) is not None:
+        is_imported = block.shared_snapshots is not None
+        chosen = None if is_imported else await chosen_time(block.services, read_ts, role_id=None)
+        await block.catalog_use.current_catalog(past=True, chosen=chosen)
 
 
 async def set_modes(

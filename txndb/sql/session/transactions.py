@@ -135,7 +135,8 @@ class Transactions:
         block.counts = self.context.services.statements.transactions[self.context.info.database_id]
         if block.txn is not None:
             block.txn.allow_reclaim()
-            block.catalog_use.session = self.context.info
+        block.catalog_use.session = self.context.info
+        block.catalog_use.follows_privileges = explicit
         block.writes_refused = needs_snapshot_per_statement
         block.set_isolation(level, self.context.info.has_snapshot_isolation)
         block.limit_waits(self.context.timeouts.lock_us, self.context.timeouts.deadlock_us)

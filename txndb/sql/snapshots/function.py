@@ -141,7 +141,7 @@ async def _partition_rows(
     if not tables:
         return []
     stored = {table.id: storage_tables_of(catalog, table) for table in tables}
-    await _protect(kv, stored, at, make_timestamp(at_us + hold_us))
+    await _protect(kv, stored, at, make_timestamp(at_us + hold_us), caller.info.role_id)
     divider = Divider(services, view)
     rows: list[Row] = []
     for table in tables:
@@ -157,10 +157,12 @@ async def _partition_rows(
     return rows
 
 
-async def _protect(kv: KV, stored: dict[int, list[TableDesc]], at: Timestamp, until: Timestamp) -> None:
+async def _protect(
+    kv: KV, stored: dict[int, list[TableDesc]], at: Timestamp, until: Timestamp, role_id: int
+) -> None:
     table_ids = {named: [table.id for table in tables] for named, tables in stored.items()}
     try:
-        await protect_until(kv, table_ids, at, until)
+        await protect_until(kv, table_ids, at, until, taker_id=role_id)
     except OutcomeUnknownError as error:  # A second protection does no harm.
         raise RetryError("the snapshot may not have been protected").with_cause(
             RetryCause.COMMIT_INTERRUPTED

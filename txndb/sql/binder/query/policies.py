@@ -23,7 +23,8 @@ from txndb.sql.binder.query.virtual_columns import expand_virtual_columns
 from txndb.sql.binder.scalar.expressions import BindsQueries, ExprBinder
 from txndb.sql.binder.scalar.inline_subqueries import all_inlined
 from txndb.sql.binder.scope import Scope
-from txndb.sql.catalog.acl.historical import NOT_FOR_THE_PAST
+from txndb.sql.catalog.acl.checker import AclChecker
+from txndb.sql.catalog.acl.historical import NOT_FOR_THE_PAST, policies_of_other_time
 from txndb.sql.catalog.acl.lists import UPDATE
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.descriptors import PolicyDesc, TableDesc
@@ -88,16 +89,28 @@ class Policies:
     def _conditions(self, command: str, *, new: bool = False) -> list[tuple[str, Expr]]:
         """Return the conditions that a row must pass for `command`, each with the policy name for an error message.
 
-        The first, which has no name, is the OR of the permissive policies, or false if there is none. The restrictive
-        policies follow. With `new`, a policy's WITH CHECK expression is preferred to its USING expression.
+        A row of the past must pass the policies of then and of now. With `new`, a policy's WITH CHECK expression is
+        preferred to its USING expression.
         """
+        table = self._table
+        conditions = []
+        if self._acl_checker.is_under_own_policies(table):
+            conditions += self._conditions_of(table.policies, self._acl_checker, command, new=new)
+        for checker, state in self._acl_checker.at_other_times(table):
+            if checker.is_under_own_policies(state):
+                policies = policies_of_other_time(table, state, checker.catalog)
+                conditions += self._conditions_of(policies, checker, command, new=new)
+        return conditions
+
+    def _conditions_of(
+        self, policies: Sequence[PolicyDesc], checker: AclChecker, command: str, *, new: bool
+    ) -> list[tuple[str, Expr]]:
+        """Return the OR of the permissive policies, which has no name, and then each restrictive one."""
         permissive = []
         restrictive = []
-        for policy in self._table.policies:
+        for policy in policies:
             text = policy.check if new and policy.check is not None else policy.using
-            applies = policy.command in ("ALL", command) and any(
-                map(self._acl_checker.acts_for, policy.role_ids)
-            )
+            applies = policy.command in ("ALL", command) and any(map(checker.acts_for, policy.role_ids))
             if text is None or not applies:
                 continue
             if policy.permissive:

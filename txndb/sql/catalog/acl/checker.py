@@ -2,35 +2,49 @@
 
 Each catalog look-up is recorded as a dependency of the plan and its transaction (rule D9), so revoking a privilege
 invalidates the plans and transactions that rely on it. A dropped role has no privileges.
+
+A reader of the past needs each privilege at the `OtherTimes` of its catalog too (rule S2).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from functools import cached_property
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.catalog.acl.lists import MAINTAIN, SELECT, Securable, acl_of, kind_of, noun, with_maintain
+from txndb.sql.catalog.acl.lists import (
+    EXECUTE,
+    MAINTAIN,
+    SELECT,
+    Securable,
+    acl_of,
+    kind_of,
+    noun,
+    with_maintain,
+)
 from txndb.sql.catalog.descriptors import (
     DATABASE_OWNER_ID,
     MAINTAIN_ID,
     PUBLIC,
     PUBLIC_SCHEMA_ID,
     READ_ALL_DATA_ID,
+    READ_HISTORY_ID,
     ROOT_ROLE_ID,
     SIGNAL_BACKEND_ID,
     WRITE_ALL_DATA_ID,
     Acl,
     DatabaseDesc,
+    FunctionDesc,
     Membership,
     RoleDesc,
     TableDesc,
     ViewDesc,
 )
+from txndb.sql.catalog.large_objects import LargeObject
 from txndb.sql.catalog.snapshot import Catalog
 
 T = TypeVar("T", bound=Securable)
@@ -41,8 +55,14 @@ _ON_ALL: Final = {
 }
 
 
-def denied(found: Securable) -> SqlError:
-    return sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f"permission denied for {noun(found)} {found.name}")
+def denied(found: Securable, catalog: Catalog | None = None) -> SqlError:
+    error = sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f"permission denied for {noun(found)} {found.name}")
+    if catalog is not None and catalog.other_times is not None and catalog.other_times.chosen is not None:
+        error.hint = (
+            "Reading the past needs the privilege both then and now. "
+            "Except for follower reads, it also needs ownership or the role pg_read_history."
+        )
+    return error
 
 
 def role_name(catalog: Catalog, role_id: int) -> str:
@@ -65,17 +85,70 @@ def as_in(catalog: Catalog, database_id: int, found: T) -> T:
 class AclChecker:
     """Checks one role's privileges against one catalog. `role_id` may be PUBLIC."""
 
-    def __init__(self, catalog: Catalog, database_id: int, role_id: int) -> None:
+    def __init__(
+        self, catalog: Catalog, database_id: int, role_id: int, user: AclChecker | None = None
+    ) -> None:
         self.catalog = catalog
+        self._user = user
+        """The checker of the statement's user, if this one is for another role, such as a view's owner."""
         self.database_id = database_id
         self.role_id = role_id
         self.superuser: bool = role_id == ROOT_ROLE_ID or getattr(
             catalog.role_or_database(role_id), "superuser", False
         )
+        self._times = None if role_id == ROOT_ROLE_ID else catalog.look_up_other_times()
+        if self._times is not None and self._times.now is not None:
+            self.superuser &= self._in(self._times.now).superuser
 
     def of(self, role_id: int) -> AclChecker:
         """Return the checker for another role."""
-        return self if role_id == self.role_id else AclChecker(self.catalog, self.database_id, role_id)
+        if role_id == self.role_id:
+            return self
+        return AclChecker(self.catalog, self.database_id, role_id, self._user or self)
+
+    # --- the past
+
+    def _in(self, catalog: Catalog) -> AclChecker:
+        return AclChecker(catalog.tracking(self.catalog.noted), self.database_id, self.role_id)
+
+    def at_other_times(self, found: T) -> list[tuple[AclChecker, T]]:
+        """Return this role's checker, and the state of an object, at each other time at which the object existed."""
+        if self._times is None or self.superuser:
+            return []
+        checkers = [self._in(one) for one in (self._times.then, self._times.now) if one is not None]
+        if isinstance(found, LargeObject):
+            return [(checker, found) for checker in checkers]
+        states: list[Any] = [checker.catalog.descriptors.get(found.id) for checker in checkers]
+        return [pair for pair in zip(checkers, states, strict=True) if pair[1] is not None]
+
+    def _may_choose_time(self, found: Securable, any_of: str) -> bool:
+        """Return whether AS OF SYSTEM TIME lets this role use a privilege that it has.
+
+        Security barriers and SECURITY DEFINER functions may decide by rows that have changed since, however recently.
+        """
+        chosen = None if self._times is None else self._times.chosen
+        if chosen is None:
+            return True
+        if isinstance(found, FunctionDesc):
+            is_open = EXECUTE not in any_of or found.security == "invoker"
+        elif isinstance(found, ViewDesc):
+            is_open = SELECT not in any_of or (chosen.is_recent and not found.is_set("security_barrier"))
+        else:
+            is_open = SELECT not in any_of or chosen.is_recent
+        if is_open or any((role_id, found.id) in chosen.snapshot_takers for role_id in self.grantees):
+            return True
+        user = self._user
+        return self._reads_history(found) or (user is not None and user._reads_history(None))
+
+    def _reads_history(self, found: Securable | None) -> bool:
+        if not (self.acts_for(READ_HISTORY_ID) or (found is not None and self.owns(found))):
+            return False
+        if self._times is None or self._times.now is None:
+            return True
+        state: Any = (
+            found if found is None or isinstance(found, LargeObject) else self._times.now.by_id(found.id)
+        )
+        return self._in(self._times.now)._reads_history(state)
 
     # --- roles
 
@@ -179,18 +252,32 @@ class AclChecker:
         )
 
     def has(self, found: Securable, any_of: str) -> bool:
-        return self.superuser or not set(any_of).isdisjoint(self.privileges(found))
+        if self.superuser:
+            return True
+        return not set(any_of).isdisjoint(self.privileges(found)) and (
+            self._times is None
+            or (
+                self._may_choose_time(found, any_of)
+                and all(checker.has(state, any_of) for checker, state in self.at_other_times(found))
+            )
+        )
 
     def must_have(self, found: Securable, any_of: str) -> None:
         if not self.has(found, any_of):
-            raise denied(found)
+            raise denied(found, self.catalog)
 
     def has_columns(self, found: TableDesc | ViewDesc, privilege: str, positions: Collection[int]) -> bool:
         """Return whether the role has a privilege on all of these columns, or on any column if none are given."""
-        if self.has(found, privilege):
+        if self.superuser:
             return True
-        allowed = {column.position for column in found.columns if privilege in self.given(column.acl)}
-        return bool(allowed) and allowed.issuperset(positions)
+        if privilege not in self.privileges(found):
+            allowed = {column.position for column in found.columns if privilege in self.given(column.acl)}
+            if not (allowed and allowed.issuperset(positions)):
+                return False
+        return self._times is None or (
+            self._may_choose_time(found, privilege)
+            and all(one.has_columns(state, privilege, positions) for one, state in self.at_other_times(found))
+        )
 
     def may_see(self, table: TableDesc, positions: Collection[int]) -> bool:
         """Return whether an error message may show these columns of any row of the table."""
@@ -205,7 +292,13 @@ class AclChecker:
         return readable and not any(map(self.is_under_policies, tables))
 
     def is_under_policies(self, table: TableDesc) -> bool:
-        """Return whether row-level security restricts this role on the table."""
+        """Return whether row-level security restricts this role on the table, at any time that counts."""
+        return self.is_under_own_policies(table) or any(
+            checker.is_under_own_policies(state) for checker, state in self.at_other_times(table)
+        )
+
+    def is_under_own_policies(self, table: TableDesc) -> bool:
+        """Return whether row-level security restricts this role on the table in this catalog."""
         if not table.row_security or self.superuser:
             return False
         bypasses = getattr(self.catalog.role_or_database(self.role_id), "bypassrls", False)

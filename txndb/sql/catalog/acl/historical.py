@@ -1,5 +1,7 @@
 """Combines a historical catalog with current privileges, so that AS OF SYSTEM TIME cannot restore a revoked privilege.
 
+The earlier privileges are attached to the result, and `AclChecker` requires both.
+
 In such a catalog, only superusers may use an object that has since been dropped, or a view or function whose definition
 or owner has since changed. The same holds for a view or SECURITY DEFINER function that uses such an object, even
 indirectly, because it runs with the privileges of its owner, who might be a superuser.
@@ -23,7 +25,8 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
-from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.readset import role_attributes
+from txndb.sql.catalog.snapshot import Catalog, ChosenTime, OtherTimes
 
 NOT_FOR_THE_PAST: Final = Definition(None)
 """A marker that replaces the condition of a row-level security policy in a historical catalog.
@@ -39,24 +42,48 @@ _PRIVILEGE_FIELDS: Final = (
     "row_security",
     "forces_row_security",
 )
-_DEFINING: Final = ("owner_id", "options", "security", "settings")
+_DEFINING: Final = ("options", "security", "settings")
+_TIMES_KEPT: Final = 4
 
 
-def with_privileges_of(today: Catalog, past: Catalog) -> Catalog:
+def with_privileges_of(today: Catalog, past: Catalog, chosen: ChosenTime | None) -> Catalog:
+    """Return the catalog for a read of the past. `chosen` is None for a snapshot that a transaction has taken."""
     if today.version == past.version:
-        return today.tracking(None)  # Cached plans are valid only for the very same descriptors.
+        if chosen is None:
+            return today.tracking(None)
+        past = today  # Cached values are valid only for the very same descriptors.
     kept: Any = past.derived.get("current privileges")
     if kept is None or kept[0] != today.version:
-        closed = _closed(past, today)
-        found = {
-            d.id: _as_today(d, today, closed)
-            for d in past.descriptors.values()
-            if not isinstance(d, RoleDesc)
-        }
-        found |= {role.id: role for role in today.roles()}
-        made = None if found == past.descriptors else Catalog(past.version, found.values())
-        kept = past.derived["current privileges"] = today.version, made
-    return kept[1] or past
+        kept = past.derived["current privileges"] = today.version, _combined(today, past), {}
+    _, combined, by_time = kept
+    if chosen not in by_time:
+        if len(by_time) == _TIMES_KEPT:
+            del by_time[next(iter(by_time))]
+        then = None if past is today else past.with_other_times(None)
+        by_time[chosen] = combined.with_other_times(OtherTimes(then=then, chosen=chosen))
+    catalog: Catalog = by_time[chosen]
+    return catalog
+
+
+def _combined(today: Catalog, past: Catalog) -> Catalog:
+    closed = _closed(past, today)
+    states = {
+        d.id: _as_today(d, today, closed) for d in past.descriptors.values() if not isinstance(d, RoleDesc)
+    }
+    states |= {role.id: role for role in today.tracking(None).roles()}
+    changed = [state for state in states.values() if state != past.descriptors.get(state.id)]
+    return past.tracking(None).with_changes(changed, [one for one in past.descriptors if one not in states])
+
+
+def has_other_privileges(was: Descriptor, now: Descriptor | None) -> bool:
+    """Return whether a change of an object may have changed what some role can read."""
+    if isinstance(was, RoleDesc):
+        return role_attributes(was) != role_attributes(now)
+    if now is None:
+        return False
+    return with_privileges_like(was, now) != was or getattr(was, "policies", ()) != getattr(
+        now, "policies", ()
+    )
 
 
 def _closed(past: Catalog, today: Catalog) -> set[int]:
@@ -79,7 +106,14 @@ def _closed(past: Catalog, today: Catalog) -> set[int]:
 def _is_outdated(was: Descriptor, now: Descriptor | None) -> bool:
     if isinstance(was, TableDesc):
         return now is None
-    return _source(was) != _source(now) or any(getattr(was, f, 0) != getattr(now, f, 0) for f in _DEFINING)
+    return is_redefined(was, now) or getattr(was, "owner_id", 0) != getattr(now, "owner_id", 0)
+
+
+def is_redefined(was: Descriptor, now: Descriptor | None) -> bool:
+    """Return whether a view or function has another definition now."""
+    return isinstance(was, ViewDesc | FunctionDesc) and (
+        _source(was) != _source(now) or any(getattr(was, f, 0) != getattr(now, f, 0) for f in _DEFINING)
+    )
 
 
 def _source(found: Descriptor | None) -> object:
@@ -105,17 +139,24 @@ def _may_use(above: ViewDesc | FunctionDesc, below: TableDesc | ViewDesc | Funct
 
 
 def _as_today(was: Descriptor, today: Catalog, closed: set[int]) -> Descriptor:
-    now: Any = None if was.id in closed else today.descriptors.get(was.id)
-    fields: dict[str, Any] = {"acl": ()} | {
-        name: getattr(now, name) for name in _PRIVILEGE_FIELDS if hasattr(now, name)
-    }
+    now = None if was.id in closed else today.descriptors.get(was.id)
+    state = with_privileges_like(was, now)
+    if isinstance(state, TableDesc):
+        return replace(
+            state, policies=historical_policies(state, now, today) if isinstance(now, TableDesc) else ()
+        )
+    return state
+
+
+def with_privileges_like(was: Descriptor, now: Any) -> Descriptor:
+    """Return an object with the owner, privileges and row security of a later state, or without privileges for None."""
+    fields: dict[str, Any] = {"acl": ()} if hasattr(was, "acl") else {}
+    fields |= {name: getattr(now, name) for name in _PRIVILEGE_FIELDS if hasattr(now, name)}
     if isinstance(was, TableDesc | ViewDesc):
         lists = {column.position: column.acl for column in getattr(now, "columns", ())}
         fields["columns"] = tuple(
             replace(column, acl=lists.get(column.position, ())) for column in was.columns
         )
-    if isinstance(was, TableDesc):
-        fields["policies"] = historical_policies(was, now, today) if isinstance(now, TableDesc) else ()
     return replace(was, **fields)
 
 
@@ -124,14 +165,26 @@ def historical_policies(was: TableDesc, now: TableDesc, today: Catalog) -> tuple
     return tuple(_policy(policy, was, now, today) for policy in now.policies)
 
 
-def _policy(policy: PolicyDesc, was: TableDesc, now: TableDesc, today: Catalog) -> PolicyDesc:
+def policies_of_other_time(table: TableDesc, other: TableDesc, catalog: Catalog) -> list[PolicyDesc]:
+    """Return the policies of the state `other`, which is in `catalog`, as they apply to a read of `table`."""
+    return [one if one in table.policies else _policy(one, table, other, catalog) for one in other.policies]
+
+
+def ids_used_by(policy: PolicyDesc) -> set[int]:
+    return {one for definition in definitions_in(policy) for one in definition.used_ids}
+
+
+def has_same_columns(policy: PolicyDesc, was: TableDesc, now: TableDesc) -> bool:
+    """Return whether the columns in a policy of the table `now` mean the same in the table `was`."""
     places = {column.name: column.position for column in now.columns}
-    same_columns = all(places.get(column.name, column.position) == column.position for column in was.columns)
-    used = {one for definition in definitions_in(policy) for one in definition.used_ids}
-    same_columns &= {p for one in definitions_in(policy) for p in one.own_columns} <= {
-        c.position for c in was.columns
-    }
-    of_its_row = all(isinstance(today.descriptors.get(one), TypeDesc) for one in used)
-    if policy.using is None or (same_columns and of_its_row):
+    used = {position for one in definitions_in(policy) for position in one.own_columns}
+    return used <= {column.position for column in was.columns} and all(
+        places.get(column.name, column.position) == column.position for column in was.columns
+    )
+
+
+def _policy(policy: PolicyDesc, was: TableDesc, now: TableDesc, today: Catalog) -> PolicyDesc:
+    of_its_row = all(isinstance(today.descriptors.get(one), TypeDesc) for one in ids_used_by(policy))
+    if policy.using is None or (of_its_row and has_same_columns(policy, was, now)):
         return policy
     return replace(policy, using=NOT_FOR_THE_PAST)

@@ -136,6 +136,17 @@ def merged(items: Iterable[AclItem]) -> Acl:
     return tuple(item for item in found.values() if item.privileges)
 
 
+def common(acl: Acl, other: Acl) -> Acl:
+    """Return the part of `acl` that `other` also grants, to the same role or to PUBLIC."""
+
+    def kept(item: AclItem) -> AclItem:
+        given = "".join(one.privileges for one in other if one.grantee_id in (item.grantee_id, PUBLIC))
+        lost = ordered(item.privileges, given)
+        return replace(item, privileges=ordered(item.privileges, lost), options=ordered(item.options, lost))
+
+    return merged(map(kept, acl))
+
+
 def revoked(acl: Acl, taken: AclItem, may_grant: Callable[[Acl, int], str], *, cascade: bool) -> Acl:
     """Return the ACL without the privileges and grant options in `taken`.
 

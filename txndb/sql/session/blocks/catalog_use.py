@@ -26,19 +26,27 @@ from txndb.errors.sqlstate import SqlState
 from txndb.memory.holdings import Charge
 from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.acl.historical import with_privileges_of
-from txndb.sql.catalog.descriptors import Descriptor, ForeignKeyDesc, SequenceDesc, TableDesc
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, Descriptor, ForeignKeyDesc, SequenceDesc, TableDesc
 from txndb.sql.catalog.leases import ANY_TIME_MIN, CatalogLease, CatalogOutdatedError, Wait
 from txndb.sql.catalog.readset import LookupKey
-from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.snapshot import Catalog, ChosenTime
 from txndb.sql.catalog.statement_lookups import StatementLookups
 from txndb.sql.catalog.store import write_changes
 from txndb.sql.catalog.temporary import is_private
-from txndb.sql.catalog.uses import Keys, changed_keys, counter_keys, is_harmless, prepare_changed_keys
+from txndb.sql.catalog.uses import (
+    NO_KEYS,
+    Keys,
+    changed_keys,
+    counter_keys,
+    is_harmless,
+    prepare_changed_keys,
+)
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.executor.executable import Executable
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.blocks import migrations, reference_tables
 from txndb.sql.session.blocks.block_state import BlockState, ReadMode
+from txndb.sql.session.blocks.present_privileges import PresentPrivileges
 from txndb.sql.session.blocks.schema_locks import SchemaLocks, StartAgainError
 from txndb.sql.session.blocks.snapshot_isolation import HiddenIndexes
 from txndb.sql.session.shared.services import SqlServices
@@ -68,6 +76,7 @@ class CatalogUse:
     __slots__ = (
         "_obstacle",
         "_present",
+        "_present_privileges",
         "_removed_sequences",
         "_savepoints",
         "_services",
@@ -76,6 +85,7 @@ class CatalogUse:
         "base",
         "catalog",
         "definitions",
+        "follows_privileges",
         "hidden_indexes",
         "lease",
         "lock_wait_us",
@@ -128,6 +138,9 @@ class CatalogUse:
         self._uncommitted_counters: dict[int, int] | None = None
         self._present: Catalog | None = None
         """Today's catalog, for a historical query that is no part of another transaction."""
+        self.follows_privileges = False
+        """Whether each statement needs the present privileges too, once the transaction reads at a fixed timestamp."""
+        self._present_privileges: PresentPrivileges | None = None
         self.session: SessionInfo | None = None
         """The session whose statements are charged with the waits for metadata locks."""
         self.lock_wait_us = 0
@@ -149,11 +162,14 @@ class CatalogUse:
 
     # --- taking and renewing the lease
 
-    async def current_catalog(self, *, past: bool = False, today: Catalog | None = None) -> Catalog:
+    async def current_catalog(
+        self, *, past: bool = False, today: Catalog | None = None, chosen: ChosenTime | None = None
+    ) -> Catalog:
         """Return the catalog that statements resolve names in, including the transaction's own DDL.
 
         The first call takes a catalog lease. With `past`, that is the catalog as of the snapshot's timestamp, with
-        today's privileges. A caller that already has the newest committed catalog passes it as `today`.
+        today's privileges. A caller that already has the newest committed catalog passes it as `today`. `chosen` is
+        given for AS OF SYSTEM TIME.
         """
         if self.catalog is None:
             leases = self._services.leases
@@ -163,7 +179,7 @@ class CatalogUse:
                 lease = await leases.acquire_at(self._view)
                 if today is None:
                     today = self._present = await _present_catalog(self._services)
-                lease.catalog = with_privileges_of(today, lease.catalog)
+                lease.catalog = with_privileges_of(today, lease.catalog, chosen)
             else:
                 cached = leases.cached(age)
                 lease = (
@@ -254,6 +270,9 @@ class CatalogUse:
         if lease is not None and (not lease.is_newest() or (lease.no_wound and lease.has_run_out())):
             await self.renew()
             catalog = await self.current_catalog()
+        if self.follows_privileges and not self._has_present_privileges(NO_KEYS):
+            await self.wait_for_obstacle()
+            catalog = await self.current_catalog()
         return catalog.tracking(None)
 
     async def catch_up(self) -> None:
@@ -342,7 +361,7 @@ class CatalogUse:
                 if not lease.may_use(uses):
                     return False
                 lease.planned[uses] = lease.catalog
-            return True
+            return not self.follows_privileges or self._has_present_privileges(uses)
         # A no-wound transaction waits for metadata locks and renewals (rules Y5 and Y8).
         may_write = plan is not None and (plan.locks or plan.may_write or plan.has_effects)
         if uses not in lease.planned:
@@ -356,6 +375,30 @@ class CatalogUse:
             lookups.may_write = True
             lookups.has_written |= plan.locks
         return True
+
+    def _has_present_privileges(self, uses: Keys) -> bool:
+        """Return False if privileges may have changed that the lease does not hold in place (rule S2)."""
+        assert self.session is not None and self.base is not None
+        if self.session.role_id == ROOT_ROLE_ID or self._fixed_timestamp() is None:
+            return True
+        if self._present_privileges is None:
+            self._present_privileges = PresentPrivileges(self._services)
+        if self._present_privileges.are_in(self.base, uses):
+            return True
+        self._obstacle = self._follow_privileges
+        return False
+
+    def _fixed_timestamp(self) -> Timestamp | None:
+        if self.snapshot is not None:
+            return self.snapshot.timestamp
+        return self.txn.yielded_ts if self.txn is not None else None
+
+    async def _follow_privileges(self, _lock_wait_us: int) -> None:
+        read_ts = self._fixed_timestamp()
+        assert self._present_privileges is not None and self.lease is not None and read_ts is not None
+        self.lease.catalog = await self._wait_for_lease(
+            self._present_privileges.follow(self.lease.catalog, read_ts)
+        )
 
     def may_keep(self, of_ddl: Keys, others: Keys) -> bool:
         """Like `may_use`, for look-ups that are known to be current. Those `of_ddl` stay until the transaction ends."""
@@ -393,8 +436,11 @@ class CatalogUse:
         """If a statement was refused because of a lock, wait for that, and return True."""
         obstacle = self._obstacle
         self._obstacle = None
-        if obstacle is None or self.txn is None:
+        if obstacle is None:
             return False
+        if self.txn is None:
+            await obstacle(self.lock_wait_us)
+            return True
         self.txn.waits.is_shut_out = True
         try:
             with nullcontext() if self.session is None else self.session.timing_lock_wait():
@@ -670,7 +716,7 @@ class CatalogUse:
         """Release the lease, and the memory of the transaction's descriptors."""
         if self._uncommitted_counters is not None:
             self._services.orphaned_counters.candidates.update(self._uncommitted_counters)
-        self.definitions = self._obstacle = self._uncommitted_counters = None
+        self.definitions = self._obstacle = self._uncommitted_counters = self._present_privileges = None
         if self.locks is not None:
             self.locks.release()
         if self.lease is not None:

@@ -161,7 +161,8 @@ class Planner:
         if isinstance(error, RetryError) and error.key and not error.table:
             describe_conflict(error, self._functions.catalog, self._context.info, self._context.env)
 
-    def _cache_key(self, source: Source) -> Hashable:
+    def _cache_key(self, source: Source, *, is_past: bool) -> Hashable:
+        """Return a statement's key. Its plan for the past has another, so that it does not displace today's."""
         info = self._context.info
         folded = source.folded
         return (
@@ -173,13 +174,16 @@ class Planner:
             info.search_path,
             info.privileges_key,
             info.planner_settings,
+            is_past,
         )
 
     def valid_plan(self, catalog: Catalog, source: Source) -> Executable | None:
         """Return the cached plan of a statement, if it is valid in this catalog."""
         if source.variables is not None:
             return None
-        executable = self._services.plans.get(self._cache_key(source))
+        executable = self._services.plans.get(
+            self._cache_key(source, is_past=catalog.other_times is not None)
+        )
         return (
             executable
             if isinstance(executable, Executable) and executable.inputs.unchanged_in(catalog)
@@ -270,7 +274,7 @@ class Planner:
             executable = self._compile(*self._plan(catalog, source, block), block)
             executable.footprint.add(CHARACTER_BYTES * len(source.text))
             # The plan is cached even if the lease has run out meanwhile, so that the next attempt need not plan again.
-            self.cache_plan(source, executable)
+            self.cache_plan(source, executable, is_past=catalog.other_times is not None)
         if executable.plan.wants_constants and source.literals:
             source.restore_literals(self._services, executable.plan.wants_constants)
             return self.executable(catalog, source, block)
@@ -303,10 +307,12 @@ class Planner:
             self._services.plans.hold(tables, HIERARCHY_TABLE_BYTES * len(tables.tables))
         return executable
 
-    def cache_plan(self, source: Source, executable: Executable) -> None:
+    def cache_plan(self, source: Source, executable: Executable, *, is_past: bool = False) -> None:
         """Put a plan into the cache."""
         if source.variables is None and source.is_cacheable:
-            self._services.plans.put(self._cache_key(source), executable, executable.footprint)
+            self._services.plans.put(
+                self._cache_key(source, is_past=is_past), executable, executable.footprint
+            )
             if executable.plan.procedure is None:
                 size = Footprint(TEXT_ENTRY_BYTES + len(source.text))
                 self._services.plans.put(source.text, executable.read_only, size)

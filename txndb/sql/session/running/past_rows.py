@@ -39,6 +39,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.physical import OutputColumn, Plan
 from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.blocks.present_privileges import chosen_time
 from txndb.sql.session.planning.asof import as_of_timestamp, time_parameters
 from txndb.sql.session.running.execution import Execution
 from txndb.sql.session.transactions import Transactions
@@ -151,11 +152,17 @@ class PastRows:
         """Yield a snapshot and its catalog. What functions leave for the end of it goes to the client's transaction."""
         context = self._context
         block = self._block
+        chosen = await chosen_time(context.services, read_ts, context.info.role_id)
         past = Block(context.services, explicit=False, read_only=True, at=read_ts)
         past.pending_notifies = block.pending_notifies
         try:
             # A second lease on today's catalog could wait for DDL that waits for this transaction.
-            yield past, await past.catalog_use.current_catalog(past=True, today=block.catalog_use.base)
+            yield (
+                past,
+                await past.catalog_use.current_catalog(
+                    past=True, today=block.catalog_use.base, chosen=chosen
+                ),
+            )
         finally:
             block.locks = block.locks or past.locks
             past.locks = None

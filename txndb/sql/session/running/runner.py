@@ -28,12 +28,13 @@ from txndb.resources.limits import PARAMETERS_MAX
 from txndb.sql.bridge import CannotWaitError, interruptible
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.newer_facts import NewerTableError
-from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.snapshot import Catalog, ChosenTime
 from txndb.sql.executor.executable import Executable
 from txndb.sql.parse import ast
 from txndb.sql.session.api import column_infos
 from txndb.sql.session.blocks.block import Block, reading
 from txndb.sql.session.blocks.block_state import ReadMode
+from txndb.sql.session.blocks.present_privileges import chosen_time
 from txndb.sql.session.planning.asof import (
     allows_later_timestamp,
     as_of_timestamp,
@@ -226,7 +227,9 @@ class QueryRunner:
             values = time_parameters(parsed, current.param_types, env)
             read_ts = await query_timestamp(services, env, as_of, values, current.plan.relations)
         try:
-            block, catalog, executable = await self._plan_at(read_ts, source)
+            block, catalog, executable = await self._plan_at(
+                read_ts, source, is_newest_local=allows_later_timestamp(as_of)
+            )
         except SqlError:
             if not allows_later_timestamp(as_of):
                 raise
@@ -272,9 +275,16 @@ class QueryRunner:
         read_ts = as_of_timestamp(self._context.services, self._context.env, as_of, ())
         return (await self._plan_at(read_ts, source))[2]
 
-    async def _plan_at(self, read_ts: Timestamp, source: Source) -> tuple[Block, Catalog, Executable]:
+    async def _plan_at(
+        self, read_ts: Timestamp, source: Source, *, is_newest_local: bool = False
+    ) -> tuple[Block, Catalog, Executable]:
+        """Plan a query at a timestamp. The newest that nearby replicas can serve always counts as recent."""
+        if is_newest_local:
+            chosen = ChosenTime(is_recent=True)
+        else:
+            chosen = await chosen_time(self._context.services, read_ts, self._context.info.role_id)
         block = self._transactions.new_block(read_only=True, at=read_ts)
-        catalog = await block.catalog_use.current_catalog(past=True)
+        catalog = await block.catalog_use.current_catalog(past=True, chosen=chosen)
         return block, catalog, await interruptible(partial(self._planner.executable, catalog, source, block))
 
     # --- statements that are prepared, or read in parts
