@@ -96,8 +96,8 @@ def test_using_an_icu_collation_without_the_icu_library_reports_the_missing_libr
         session = await Database().session()
         error = await error_of(session, """SELECT 'a' COLLATE "en-x-icu" """)
         assert (error.code, "ICU library" in error.message) == ("0A000", True)
-        await session.execute("CREATE DATABASE x LOCALE 'de_DE.UTF-8'")
-        assert "code point" in session.notices[-1].message
+        error = await error_of(session, "CREATE DATABASE x LOCALE 'de_DE.UTF-8'")
+        assert (error.code, "ICU library" in error.message) == ("0A000", True)
 
     icu.collator.cache_clear()
     monkeypatch.setattr(icu, "_functions", dict)

@@ -9,7 +9,6 @@ import pytest
 
 from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb.errors import SqlError
-from txndb.sql.types import icu
 
 
 async def warnings_of(session, sql):
@@ -47,14 +46,11 @@ def test_database_connection_limits_are_enforced():
     ("sql", "reason"),
     [
         ("CREATE DATABASE x TEMPLATE template0 ENCODING 'LATIN1'", "every database uses UTF8"),
-        ("CREATE DATABASE x LOCALE 'de_DE.UTF-8'", "text is compared by code point"),
         ("CREATE DATABASE x OID 20000", "the database gets the next free oid"),
         ("CREATE DATABASE x ENCODING 'UTF8' LOCALE 'C.UTF-8'", ""),
     ],
 )
-def test_accepted_but_ignored_option_produces_a_warning(sql, reason, monkeypatch):
-    monkeypatch.setattr(icu, "is_installed", lambda: False)  # With ICU, a locale has its effect.
-
+def test_accepted_but_ignored_option_produces_a_warning(sql, reason):
     async def run():
         found = await warnings_of(await Database().session(), sql)
         assert [f"has no effect: {reason}" in message for message in found] == [True] * bool(reason)

@@ -6,6 +6,8 @@ in every session that calls the member, even by its qualified name and exact arg
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import (
@@ -28,8 +30,8 @@ def check_member_names(c: DdlContext, before: Catalog) -> None:
         if made is None or _place_of(old) == _place_of(made):
             continue
         if isinstance(made, ExtensionDesc):
-            for other in c.catalog.contents(made.database_id):
-                _check(c.catalog, other, only=made.name)
+            for other in _namesakes_of_members(c.catalog, made):
+                _check(c.catalog, other)
         else:
             _check(c.catalog, made)
 
@@ -38,7 +40,19 @@ def _place_of(found: Descriptor | None) -> tuple[object, ...]:
     return getattr(found, "schema_id", None), getattr(found, "name", None)
 
 
-def _check(catalog: Catalog, own: Descriptor, only: str = "") -> None:
+def _namesakes_of_members(catalog: Catalog, extension: ExtensionDesc) -> Iterator[Descriptor]:
+    here, schema_id = extension.database_id, extension.schema_id
+    for name, owner in FUNCTION_EXTENSIONS.items():
+        if owner == extension.name:
+            yield from catalog.overloads(here, name, schema_id)
+    for name, owner in TYPE_EXTENSIONS.items():
+        if owner == extension.name:
+            yield from filter(
+                None, (catalog.type(here, name, schema_id), catalog.relation(here, name, schema_id))
+            )
+
+
+def _check(catalog: Catalog, own: Descriptor) -> None:
     if isinstance(own, FunctionDesc):
         name = FUNCTION_EXTENSIONS.get(own.name) if _has_signature_of_member(own) else None
         code, what = (
@@ -50,7 +64,7 @@ def _check(catalog: Catalog, own: Descriptor, only: str = "") -> None:
         code, what = SqlState.DUPLICATE_OBJECT, f'type "{own.name}" already exists'
     else:
         return
-    extension = catalog.extension(own.database_id, name) if name and only in ("", name) else None
+    extension = catalog.extension(own.database_id, name) if name else None
     if extension is not None and extension.schema_id == own.schema_id:
         raise sql_error(code, what, detail=f'Extension "{name}" has one of that name in the same schema.')
 
