@@ -230,14 +230,25 @@ def collated(st: BindContext, args: Sequence[Expr], *, for_order: bool = True) -
 
 def _with_collations_of_fields(st: BindContext, args: Sequence[Expr], *, for_order: bool) -> list[Expr]:
     """Cast composite operands to their collation. The cast keeps indexes, whose keys lack it, from being used."""
-    collations = (arg.type.collation or collation_of_fields(st.catalog, arg.type.oid) for arg in args)
-    found = next((one for one in collations if one and one.fields), None)
+    found = next(filter(None, (_collation_of_row(st, arg.type) for arg in args)), None)
     if found is None or (found.deterministic and not for_order):
         return list(args)
     collation = found if follows_collations(st) else None
     return [
         relabel(arg, arg.type.with_collation(collation)) if arg.type.has_composites else arg for arg in args
     ]
+
+
+def _collation_of_row(st: BindContext, type_: SqlType) -> Collation | None:
+    """Return the collation of a composite type, or of a `record` that has a composite value with one as a field."""
+    if not type_.has_composites:
+        return None
+    nested = [_collation_of_row(st, field) for _, field in type_.fields]
+    if type_.collation is not None or not any(nested):
+        return type_.collation or collation_of_fields(st.catalog, type_.oid)
+    pairs = zip(nested, type_.fields, strict=True)
+    fields = tuple(one or (field.collation if field.ordering else None) for one, (_, field) in pairs)
+    return Collation(fields=fields, deterministic=all(one.deterministic for one in fields if one))
 
 
 def check_search(name: str, args: Sequence[Expr]) -> None:

@@ -351,6 +351,8 @@ def make_function(
     """Bind a call of a built-in function and coerce its arguments."""
     if schema and schema[-1] != "public" and not st.has_schema(schema[-1]):
         raise sql_error(SqlState.INVALID_SCHEMA_NAME, f'schema "{schema[-1]}" does not exist')
+    if name == "array_sort" and args and args[0].type.has_composites:
+        args[:1] = collated(st, args[:1])
     if name == "age" and [arg.type for arg in args] == [XID]:
         raise FeatureNotSupportedError("age(xid) is not supported: transaction ids have no order")
     found = st.virtual.find_function(name, len(args))
