@@ -135,7 +135,7 @@ def test_node_forgets_a_dropped_database_but_still_counts_its_commits():
     services = world.node(1).sql.services
     ((oid,),) = world.at(1, "CREATE DATABASE gone", "SELECT oid FROM pg_database WHERE datname = 'gone'")
     world.execute(world.connect(1, "gone"), "CREATE TABLE t ()")
-    world.at(1, "DROP DATABASE gone", "SELECT")
+    world.at(1, "DROP DATABASE gone WITH (FORCE)", "SELECT")
     commits = services.statements.metrics()["txndb_transaction_commits_total"]
     world.wait(12)
     assert oid not in {*services.swept, *services.statements.transactions}

@@ -95,7 +95,7 @@ def test_commands_of_all_kinds_report_their_outcome():
         1, "SELECT cron.schedule_in_database('j', '1 second', 'CREATE TABLE t ()', 'other')"
     )
     assert next_outcome(world, job_id) == ("succeeded", "CREATE TABLE")
-    world.at(1, "DROP DATABASE other")
+    world.at(1, "DROP DATABASE other WITH (FORCE)")
     assert next_outcome(world, job_id) == ("failed", 'ERROR:  database "other" does not exist')
     ((job_id,),) = world.at(1, "SELECT cron.schedule('once', '1 second', $$SELECT cron.unschedule('once')$$)")
     assert next_outcome(world, job_id) == ("succeeded", "1 row")
@@ -121,7 +121,7 @@ def test_run_ends_when_the_database_with_the_extension_is_dropped():
         "SELECT cron.schedule_in_database('j', '1 second', 'SELECT pg_sleep(3)', 'postgres')",
     )
     rows_when_any(world, "SHOW JOBS")
-    world.at(1, "DROP DATABASE home")
+    world.at(1, "DROP DATABASE home WITH (FORCE)")
     world.wait(20)
     assert world.at(1, "SHOW JOBS") == []
     assert not world.node(1).sql.adopter._cron_schedulers

@@ -85,7 +85,7 @@ def test_slot_belongs_to_its_database_and_is_dropped_with_it(world):
     world.at(1, "SELECT pg_drop_replication_slot('s')", "CREATE DATABASE other")
     world.execute(world.connect(1, "other"), CREATE_SLOT)
     assert error_of(world, PEEK).code == "55000"
-    assert world.at(1, "DROP DATABASE other", STATUS) == []
+    assert world.at(1, "DROP DATABASE other WITH (FORCE)", STATUS) == []
 
 
 def test_range_with_the_history_of_a_slot_is_not_merged_with_a_garbage_collected_range():

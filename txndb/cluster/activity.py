@@ -60,7 +60,8 @@ class ActivityCollector:
         """Return the sessions and locks of all nodes."""
         parts = await self._ask_all(ClusterActivity)
         activity = self._local_activity()
-        for part in parts:
+        activity.is_complete = None not in parts
+        for part in filter(None, parts):
             activity.sessions += part.sessions
             activity.locks += part.locks
             activity.memory += part.memory
@@ -74,7 +75,7 @@ class ActivityCollector:
 
     async def _ask_all(
         self, answer: type[T], process_id: int | None = None, *, terminate: bool = False
-    ) -> list[T]:
+    ) -> list[T | None]:
         node = self._node
 
         async def ask(peer: Member) -> T | None:
@@ -87,7 +88,7 @@ class ActivityCollector:
                 return None
 
         peers = [member for member in node.all_members() if member.node in node.live_peers]
-        return [reply for reply in await gather([ask(peer) for peer in peers]) if reply is not None]
+        return await gather([ask(peer) for peer in peers])
 
     def on_call(self, payload: bytes) -> bytes:
         """Answer another node's request."""

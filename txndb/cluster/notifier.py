@@ -8,8 +8,8 @@ Invariants:
 1. A node delivers another node's messages in the order of their numbers, each once.
 2. A peer misses a message in only three cases: it stays unreachable while `RETAINED_MAX` further messages or
    `RETAINED_BYTES` are sent, it had never connected to the sender before, or the sender stops before reaching it.
-3. Listeners are warned when messages are skipped, and when a peer falls silent or restarts without having announced its
-   last message. That holds even if it has never sent one, because it may have died just after a commit.
+3. Listeners are ended when messages are skipped, and when a peer falls silent, restarts or is removed without having
+   announced its last message. That holds even if it has never sent one, because it may have died just after a commit.
 """
 
 from __future__ import annotations
@@ -56,6 +56,8 @@ class Notifier:
         self._ended: dict[NodeId, int] = {}
         """For each peer, the last incarnation that has stopped after all its messages were delivered here."""
         self._silent: list[NodeId] = []
+        self._listed: list[NodeId] = []
+        """The other members at the last call of `note_failures`."""
         node.member_calls.answer(_END, tuple[NodeId, int, int], self._on_end)
 
     def _send(self, database_id: int, notifications: list[Notification]) -> None:
@@ -87,27 +89,37 @@ class Notifier:
             for peer in filter(self._node.live_peers.__contains__, probed):
                 self._node.send(peer, Notified(self._node.incarnation, self._last_number))
 
-    def warn_of_failures(self, silence_us: Mapping[NodeId, int]) -> None:
-        """Warn listeners of the peers that have fallen silent or restarted. Called about once a second.
+    def note_failures(self, silence_us: Mapping[NodeId, int]) -> None:
+        """End the listeners if a peer has fallen silent, restarted or been removed. Called about once a second.
 
-        A peer that does both causes two warnings, because it may have kept committing while it seemed silent.
+        Those that connect while it is silent are ended when it restarts, because it may have kept committing.
         """
         silent = [peer for peer, silent_us in silence_us.items() if silent_us >= AWAY_US]
         for peer in silent:
             if peer not in self._silent:
-                self._warn_unless_ended(peer, "does not answer")
+                self._end_listeners(peer, "does not answer")
         self._silent = silent
-        for peer, member in self._node.other_members().items():
-            if member.incarnation != self._incarnations.get(peer) and peer in self._node.live_peers:
-                self._warn_unless_ended(peer, "has restarted")
-                self._incarnations[peer] = member.incarnation
+        members = self._node.other_members()
+        for peer, member in members.items():
+            if peer in self._node.live_peers:
+                self._note_incarnation(peer, member.incarnation)
+        for peer in [peer for peer in self._incarnations if peer not in members and peer in self._listed]:
+            self._end_listeners(peer, "was removed")
+            del self._incarnations[peer]
+        self._listed = list(members)
 
-    def _warn_unless_ended(self, peer: NodeId, event: str) -> None:
+    def _note_incarnation(self, peer: NodeId, incarnation: int) -> None:
+        if incarnation > self._incarnations.get(peer, 0):
+            self._end_listeners(peer, "has restarted")
+            self._incarnations[peer] = incarnation
+
+    def _end_listeners(self, peer: NodeId, event: str) -> None:
+        """End the listeners, unless all messages of the peer's last known process have been delivered."""
         if self._incarnations.get(peer, 0) > self._ended.get(peer, 0):
-            self._notifications.warn_listeners(f"node {peer} {event}")
+            self._notifications.end_listeners(f"node {peer} {event}")
 
     async def announce_end(self) -> None:
-        """Spare the peers' listeners a warning at a graceful stop. Call this once no session can commit any more."""
+        """Spare the peers' listeners at a graceful stop. Call this once no session can commit any more."""
         node = self._node
         if self._notifications.is_sending:
             return
@@ -137,6 +149,9 @@ class Notifier:
             # All messages of a sender that has restarted are wanted. A sender that is heard for the first time may
             # have sent messages before this node started, and those are skipped.
             last = 0 if incarnation else item.number - bool(item.texts)
+            if last:
+                self._notifications.end_listeners(f"node {sender} was not in contact yet")
+            self._note_incarnation(sender, item.incarnation)
             self._delivered[sender] = item.incarnation, last
             self._resend_requests.pop(sender, None)
         if item.number <= last:
@@ -147,7 +162,7 @@ class Notifier:
                 self._node.send(sender, NotifyAgain(item.incarnation, last + 1))
             return
         if item.number > last + 1:
-            self._notifications.warn_listeners(f"node {sender} was unreachable for too long")
+            self._notifications.end_listeners(f"node {sender} was unreachable for too long")
         self._delivered[sender] = item.incarnation, item.number
         self._resend_requests.pop(sender, None)
         self._notifications.deliver(item.database_id, [Notification(*text) for text in item.texts])

@@ -401,7 +401,7 @@ class SqlNode:
         self._node.memory.relieve()
         self._node.memory.relieve_disk(DATA_ROOM_BYTES - self._node.store.capacity.free_bytes)
         self.notifier.on_time(self._detector.probed)
-        self.notifier.warn_of_failures(self._detector.suspects)
+        self.notifier.note_failures(self._detector.suspects)
         self.activity_collector.on_time()
         self.tracer.on_time()
         self.services.sessions.update_tenants(self.leases.current_catalog())

@@ -191,6 +191,7 @@ class SqlState:
 
     QUERY_CANCELED: Final = "57014"
     ADMIN_SHUTDOWN: Final = "57P01"
+    CRASH_SHUTDOWN: Final = "57P02"
     CANNOT_CONNECT_NOW: Final = "57P03"
     IDLE_SESSION_TIMEOUT: Final = "57P05"
 

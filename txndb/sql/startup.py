@@ -46,8 +46,7 @@ async def open_session(
     services: SqlServices, user: str, database: str, options: dict[str, str] | None = None
 ) -> Session:
     """Open a session for a role and a database. Raise 28000 for an unknown role and 3D000 for an unknown database."""
-    with reading(services, None) as block:
-        catalog = await block.catalog_use.catalog_for(named("role", user), named("database", database))
+    catalog = await _catalog_for_login(services, user, database)
     role = catalog.role(user)
     if role is None:
         raise sql_error(SqlState.INVALID_AUTHORIZATION_SPECIFICATION, f'role "{user}" does not exist')
@@ -87,6 +86,23 @@ def _warn_of_other_stems(session: Session, catalog: Catalog) -> None:
         message = f"the dump has lexemes with the stems of PostgreSQL {stems}"
         hint = f"Restore it into a database with STEMMER_VERSION {stems}, or compute the lexemes again."
         session.notices.add(Notice("WARNING", SqlState.WARNING, message, hint=hint), may_refuse=False)
+
+
+async def _catalog_for_login(services: SqlServices, user: str, database: str) -> Catalog:
+    """Return the catalog once no DDL on the database is committing, which has already counted its sessions.
+
+    The caller must register the session before it awaits anything.
+    """
+    key = named("database", database)
+    while True:
+        with reading(services, None) as block:
+            catalog_use = block.catalog_use
+            await catalog_use.current_catalog()
+            while catalog_use.lease is not None and catalog_use.lease.has_ended_for(key):
+                await catalog_use.renew()
+            catalog = await catalog_use.catalog_for(named("role", user), key)
+            if catalog_use.lease is None or not catalog_use.lease.has_ended_for(key):
+                return catalog
 
 
 async def _store_template1(services: SqlServices) -> None:
@@ -153,7 +169,9 @@ async def open_maintenance_session(
         "default_transaction_isolation": "serializable",
     }
     options |= {"application_name": name, "search_path": search_path}
-    return _new_session(services, catalog, role, database, options)
+    session = _new_session(services, catalog, role, database, options)
+    session.backend_status.is_internal = True
+    return session
 
 
 def _new_session(

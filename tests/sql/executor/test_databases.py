@@ -12,35 +12,11 @@ from txndb.errors import TxndbError
 from txndb.sql.backup import template
 from txndb.sql.ddl.index_data import backfill
 from txndb.sql.ddl.index_data.garbage import collect_garbage
-from txndb.sql.ddl.objects import databases
+from txndb.sql.ddl.objects import database_users
 
 
 async def _objects(db: Database) -> list[int]:
     return list((await db.catalog()).descriptors)
-
-
-def test_create_table_fails_in_a_dropped_database() -> None:
-    """A session that is still connected to a dropped database cannot create tables in it.
-
-    This cannot happen in PostgreSQL, which refuses to drop a database that has open sessions (SQLSTATE 55006). txndb
-    allows the drop, because no node knows all sessions in the cluster.
-    """
-
-    async def run() -> None:
-        db = Database()
-        first = await db.session()
-        await first.execute("CREATE DATABASE x")
-        second = await db.session("x")
-        await second.execute("CREATE TABLE t (id serial)")
-        await first.execute("DROP DATABASE x")
-        before = await _objects(db)
-        assert (await error_of(second, "CREATE TABLE orphan (id serial)")).code == "3D000"
-        assert await _objects(db) == before
-        await first.execute("CREATE DATABASE x")
-        third = await db.session("x")
-        await third.execute("CREATE TABLE orphan (id serial)")
-
-    run_async(run())
 
 
 @pytest.mark.parametrize("buffered_rows", [2, backfill.BUFFERED_ROWS_MAX])
@@ -177,7 +153,7 @@ def test_empty_template_passes_on_its_locale_and_privileges() -> None:
 
 
 def test_database_is_renamed_unless_it_is_in_use(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(databases, "SESSION_END_WAIT_S", 0)
+    monkeypatch.setattr(database_users, "SESSION_END_WAIT_S", 0)
 
     async def run() -> None:
         db = Database()

@@ -76,8 +76,7 @@ def test_missing_chunk_is_an_error_and_dropping_the_database_deletes_the_rest() 
         txn.delete(keys[-1])
         await txn.commit()
         assert (await error_of(second, "SELECT lo_get(7)")).code == "XX001"
-        await first.execute("DROP DATABASE x")
-        assert (await error_of(second, "SELECT lo_create(0)")).code == "3D000"
+        await first.execute("DROP DATABASE x WITH (FORCE)")
         await collect_garbage(db.kv)
         assert await LargeObjectStore(database).is_empty(db.kv.snapshot())
 

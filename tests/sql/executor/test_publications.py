@@ -155,7 +155,7 @@ def test_dropping_a_database_drops_its_publications():
         db, session = await database_after("CREATE DATABASE other")
         await (await db.session("other")).execute("CREATE PUBLICATION p FOR ALL TABLES")
         assert await rows(session, "SELECT * FROM pg_publication") == []
-        await session.execute("DROP DATABASE other")
+        await session.execute("DROP DATABASE other WITH (FORCE)")
         assert "p" not in [descriptor.name for descriptor in (await db.catalog()).descriptors.values()]
 
     run_async(run())

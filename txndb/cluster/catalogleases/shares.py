@@ -154,6 +154,9 @@ class UserLease(CatalogLease):
     def is_newest(self) -> bool:
         return not self.held.ended
 
+    def has_ended_for(self, key: LookupKey) -> bool:
+        return self.held.ended.get(key, TIMESTAMP_MAX) != TIMESTAMP_MAX
+
     def is_outdated(self) -> bool:
         ended = self.held.ended
         return bool(ended) and self._latest_use.clock.latest() > self._used_until(self.held)

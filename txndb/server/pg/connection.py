@@ -267,15 +267,18 @@ class PgConnection:
             self._request_pending or (session is not None and session.status != "I")
         ) and self._termination is None:
             return
-        if (
-            session is not None
-            and (session.inbox.waiting or session.inbox.lost or session.inbox.possible_loss)
-            and not self.stream.writing_paused
-        ):
+        if session is not None and session.inbox.waiting and not self.stream.writing_paused:
             self._send_notifications()
             self.stream.flush()
             if session.inbox.waiting:
                 asyncio.get_running_loop().call_soon(self.stream.wake)
+        if (
+            session is not None
+            and session.inbox.loss
+            and not session.inbox.waiting
+            and self._termination is None
+        ):
+            self._end_with(session.inbox.loss_error())
         if self._close_requested:
             if self._termination is not None:
                 self._end_with(self._termination, routine="" if self._request_pending else backend.NOT_RUN)
@@ -676,7 +679,7 @@ class PgConnection:
         status = session.status
         if self._portals and status == "I":
             self._portals.clear()
-        if (session.inbox.waiting or session.inbox.possible_loss) and status == "I":
+        if session.inbox.waiting and status == "I":
             self._send_notifications()
         self._request_pending = False
         self._out.append(backend.READY[status])
@@ -698,15 +701,6 @@ class PgConnection:
         inbox = self._session.inbox
         for process_id, channel, payload in inbox.remove(MESSAGE_BYTES_PER_TURN):
             self._out.append(backend.notification_response(process_id, channel, payload))
-        if inbox.lost and not inbox.waiting:
-            text = f"{inbox.lost} notifications were lost: the connection left too many unread"
-            self._out.append(notice_response(Notice("WARNING", SqlState.WARNING, text)))
-            inbox.lost = 0
-        if inbox.possible_loss:
-            text = f"notifications may have been lost: {inbox.possible_loss}"
-            hint = "Read the tables whose changes they announce."
-            self._out.append(notice_response(Notice("WARNING", SqlState.WARNING, text, "", hint)))
-            inbox.possible_loss = ""
 
     def _send_notice_now(self, notice: Notice) -> None:
         self.stream.send_ahead(notice_response(notice))

@@ -9,16 +9,17 @@ Invariants:
 3. A listener is notified of a batch at most once, and only if it was committed. The notification of an acknowledged
    batch must arrive if neither the listener's nor the sender's process has died, and the sender's node was already in
    the cluster when the listener ran LISTEN.
+4. A listener that has not been ended is notified of every committed batch of such a node, even if that node has died.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from contextlib import suppress
 from random import Random
-from typing import Any, Final, NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
 from txndb.errors import OutcomeUnknownError, TxndbError
 from txndb.sim.clients import Client, ConnectionLostError, SimConnection
@@ -27,6 +28,7 @@ from txndb.sim.machine.process import NodeCore
 from txndb.sim.options import WorldOptions
 from txndb.sim.trace import Trace
 from txndb.sql.session.api import CopyIn
+from txndb.sql.session.notifications import Inbox
 from txndb.sql.session.session import Session
 
 ROWS: Final = 6
@@ -62,7 +64,9 @@ class Feed:
         self._batches = 0
         self._acknowledged: dict[int, _Acknowledged] = {}
         self._refused: set[int] = set()
-        self._listeners: list[tuple[SimConnection, list[Any]]] = []
+        self._listeners: list[tuple[SimConnection, Inbox]] = []
+        self._announced: set[int] = set()
+        """The batches whose transactions ran NOTIFY on one of the first nodes."""
 
     async def set_up(self, client: Client) -> None:
         """Create the table, and open a connection to every node that runs LISTEN."""
@@ -96,6 +100,8 @@ class Feed:
             if end != "alone":
                 await connection.execute("BEGIN")
                 await connection.execute(f"NOTIFY feed, '{batch}'")
+                if node in self._first_nodes:
+                    self._announced.add(batch)
             await connection.run(
                 lambda session: _copy(session, where, "".join(lines).encode(), rng.randrange(1, 30))
             )
@@ -153,12 +159,12 @@ class Feed:
         counts = dict((await client.single(_COUNTS.format(""))).rows)
         self._judge("the last read", counts, self._loop.now_us)
         for _ in range(_HEARD_WITHIN_S):
-            if self._unheard():
+            if self._unheard(counts):
                 await asyncio.sleep(1)
-        if unheard := self._unheard():
+        if unheard := self._unheard(counts):
             self._problem(f"feed: a listener was not notified of batches {unheard}")
         for connection, inbox in self._listeners:
-            for batch, times in Counter(int(one.payload) for one in inbox).items():
+            for batch, times in Counter(int(one.payload) for one in inbox.waiting).items():
                 self._trace.counts["notifications_heard"] += 1
                 if times > 1 or batch not in counts:
                     self._problem(
@@ -166,25 +172,28 @@ class Feed:
                     )
             connection.close()
 
-    def _unheard(self) -> list[int]:
+    def _unheard(self, committed: Container[int]) -> list[int]:
         due = [
             batch
             for batch, one in self._acknowledged.items()
             if one.notified and one.sender.ready and one.sender.boots == one.boots
         ]
-        heard = [
-            {int(one.payload) for one in inbox} for listener, inbox in self._listeners if not listener.broken
-        ]
-        return [batch for batch in due if any(batch not in batches for batches in heard)]
+        announced = [batch for batch in self._announced if batch in committed]
+        unheard: set[int] = set()
+        for listener, inbox in self._listeners:
+            if not listener.broken:
+                heard = {int(one.payload) for one in inbox.waiting}
+                unheard |= set(due if inbox.loss else announced) - heard
+        return sorted(unheard)
 
 
 def _node_id(host: SimHost) -> int:
     return cast(NodeCore, host.core).node.node
 
 
-async def _listen(session: Session) -> list[Any]:
+async def _listen(session: Session) -> Inbox:
     await session.execute("LISTEN feed")
-    return session.inbox.waiting
+    return session.inbox
 
 
 async def _copy(session: Session, where: str, data: bytes, chunk_bytes: int) -> None:

@@ -134,7 +134,7 @@ class TemplateActor:
         self._unchecked[name] = self._acknowledged_moves
         await client.single(f"CREATE DATABASE {name} TEMPLATE defaultdb", writes=True)
         await self._check_copy(name, rng, must_exist=True)
-        await client.single(f"DROP DATABASE IF EXISTS {name}", writes=True)
+        await client.single(f"DROP DATABASE IF EXISTS {name} WITH (FORCE)", writes=True)
 
     async def _check_copy(self, name: str, rng: Random, *, must_exist: bool = False) -> None:
         ready = [host for host in self._hosts if host.ready]

@@ -133,6 +133,8 @@ class SessionState(msgspec.Struct, kw_only=True):
     """Whether the transaction has changed a permanent object, or holds a metadata lock."""
     can_give_way: bool = False
     """Whether its wait for a row can end without an error."""
+    is_internal: bool = False
+    """Whether the session does the node's own work, such as that of a job that it has adopted."""
 
 
 class RowLocks(msgspec.Struct, frozen=True):
@@ -189,6 +191,8 @@ class ClusterActivity(msgspec.Struct):
     memory: list[MemoryUse] = []
     metadata_locks: list[MetadataLock] = []
     metadata_waits: list[MetadataWait] = []
+    is_complete: bool = True
+    """Whether all nodes that are thought to be alive have responded."""
 
     def by_attempt(self) -> dict[bytes, SessionState]:
         """Map the id of each running transaction attempt to its session."""

@@ -164,6 +164,10 @@ class CatalogLease:
         """Return whether no catalog change is known or in progress since the lease was acquired."""
         return True
 
+    def has_ended_for(self, key: LookupKey) -> bool:
+        """Return whether DDL has ended this lease for a look-up, even if only from a future timestamp on."""
+        return False
+
     def is_outdated(self) -> bool:
         """Return whether a catalog object that the transaction has used has changed since."""
         return False

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -18,7 +17,7 @@ from txndb.sql.catalog.store import descriptor_bytes
 from txndb.sql.commands.prepare import bind_arguments, prepared_query
 from txndb.sql.ddl.context import DdlContext, DdlOutcome
 from txndb.sql.ddl.dispatch import STATEMENTS, run_ddl
-from txndb.sql.ddl.objects.databases import remaining_sessions
+from txndb.sql.ddl.objects.database_users import wait_for_disconnects
 from txndb.sql.ddl.placement.spans import find_index, split_keys
 from txndb.sql.ddl.relations.indexes import tables_to_reindex
 from txndb.sql.executor.constraints.constraint_queue import run_after_checks
@@ -41,9 +40,6 @@ from txndb.sql.session.session import Session
 from txndb.sql.session.shared.redaction import whole_for_log
 from txndb.sql.workers import concurrent_index
 from txndb.sql.workers.job_runner import attending, new_record, owner_of, run_or_follow, store_job
-
-DISCONNECT_WAIT_S: Final = 0.2
-"""How long DROP DATABASE waits for sessions to end. This is short, because the others only cause a warning."""
 
 
 async def run_ddl_statement(
@@ -73,10 +69,14 @@ async def run_ddl_statement(
 
 async def _wait_for_disconnects(session: Session, node: ast.Drop) -> None:
     """Wait before the transaction of DROP DATABASE begins. Inside it, the sessions' DDL would restart it forever."""
+    info = session.context.info
     async with session.context.using_newest_catalog(None) as catalog:
-        databases = [catalog.database(name.name) for name in node.names]
-    for database in filter(None, databases):
-        await remaining_sessions(session.context.info, database, DISCONNECT_WAIT_S)
+        checker = info.acl_checker(catalog)
+        databases = filter(None, (catalog.database(name.name) for name in node.names))
+        # The statement refuses the others at once.
+        droppable = [one for one in databases if checker.owns(one) and one.id != info.database_id]
+    for database in droppable:
+        await wait_for_disconnects(info, database)
 
 
 async def _reindex_each_table(session: Session, node: ast.Reindex, source: Source) -> Result:

@@ -11,7 +11,6 @@ from txndb.sql.binder.scope import must_be_here
 from txndb.sql.catalog.acl.lists import TRUNCATE, noun
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import (
-    DatabaseDesc,
     Descriptor,
     SequenceDesc,
     TableDesc,
@@ -26,6 +25,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import describe, drop_objects
 from txndb.sql.ddl.lookup import find_table, maybe_table
 from txndb.sql.ddl.objects.collations import own_collation
+from txndb.sql.ddl.objects.database_users import require_unused
 from txndb.sql.ddl.objects.databases import PERMANENT_DATABASES
 from txndb.sql.ddl.objects.extensions import find_extension
 from txndb.sql.ddl.objects.subscriptions import refuse_dropping_subscriptions
@@ -52,10 +52,7 @@ async def _drop_database(c: DdlContext, name: ast.Name, node: ast.Drop) -> None:
     if found.name in PERMANENT_DATABASES:
         raise sql_error(SqlState.OBJECT_IN_USE, f'database "{found.name}" cannot be dropped')
     refuse_dropping_subscriptions(c.catalog.tracking(None).dependents(found.id))
-    if node.force:
-        await _terminate_sessions(c, found.id)
-    else:
-        await _warn_of_sessions(c, found)
+    await require_unused(c, found, force=node.force)
     for slot in await read_slots(c.txn.unlocked_view()):
         if slot.database_id == found.id:
             await lock_inactive_slot(c.txn, c.info, slot.name)
@@ -68,24 +65,6 @@ async def _drop_database(c: DdlContext, name: ast.Name, node: ast.Drop) -> None:
             c.txn.delete(sequence_key(one.storage_id))
     c.discard_keys(found.large_object_location)
     c.apply([], [found.id, *(one.id for one in contents)])
-
-
-async def _warn_of_sessions(c: DdlContext, database: DatabaseDesc) -> None:
-    survey = await c.info.backend.sessions.survey()
-    if count := sum(session.database_id == database.id for session in survey.sessions):
-        sessions = "1 other session" if count == 1 else f"{count} other sessions"
-        c.warn(f'database "{database.name}" was being used by {sessions}')
-
-
-async def _terminate_sessions(c: DdlContext, database_id: int) -> None:
-    """End all sessions of a database, or none if the user may not end one of them."""
-    sessions = [
-        one for one in (await c.info.backend.sessions.survey()).sessions if one.database_id == database_id
-    ]
-    for one in sessions:
-        c.acl_checker.must_be_able_to_signal(one.role_id)
-    for one in sessions:
-        await c.info.backend.sessions.signal(one.process_id, terminate=True)
 
 
 async def drop(c: DdlContext, node: ast.Drop) -> str:

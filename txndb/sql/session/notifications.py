@@ -10,8 +10,8 @@ Invariants:
 1. Actions take effect in order after their transaction commits, so a session that is notified of a change can read it.
    Actions that were rolled back, also to a savepoint, are dropped.
 2. Identical payloads on one channel are sent once per transaction.
-3. A session receives notifications only between its transactions. The same holds for the warning that it may have
-   missed some.
+3. A session receives notifications only between its transactions. If it may have missed one, it is ended then,
+   because drivers do not act on a warning.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ PENDING_ACTIONS_MAX: Final = 1_000_000
 """The most pending actions in one transaction."""
 WAITING_MAX: Final = 1_000_000
 """The most unread notifications of a session. Further ones are dropped, as are those for which the memory
-budget has no room, and the session is told so.
+budget has no room, and the session is ended.
 """
 ENTRY_BYTES: Final = 128
 """The memory of a notification or a pending action, without its payload."""
@@ -45,6 +45,8 @@ DELIVERIES_PER_TURN: Final = 5000
 """After this many notifications to single listeners, the node does its other work before it sends more."""
 NO_DATABASE: Final = 0
 """The database id of internal notifications. Sessions cannot listen on it."""
+_IN_DOUBT: Final = "in doubt"
+"""The internal channel for a commit whose outcome is unknown. A payload has a database id and one of its channels."""
 
 
 class Notification(NamedTuple):
@@ -118,20 +120,34 @@ class Notifications:
         """Whether notifications of committed transactions are still waiting to be sent."""
         return bool(self._unsent)
 
-    def warn_listeners(self, cause: str) -> None:
-        """Tell every session that listens on this node why it may have missed notifications."""
+    def end_listeners(self, cause: str) -> None:
+        """End every session that listens on this node, because it may have missed notifications."""
         for listeners in self._listeners.values():
-            for listener in listeners:
-                if isinstance(listener, Inbox):
-                    listener.note_possible_loss(cause)
+            _note_loss(listeners, cause)
+
+    def send_doubt(self, database_id: int, channels: Iterable[str]) -> None:
+        """End the sessions on all nodes that listen on the channels of a transaction that may have committed."""
+        self.send(
+            NO_DATABASE, [Notification(0, _IN_DOUBT, f"{database_id} {channel}") for channel in channels]
+        )
 
     def deliver(self, database_id: int, notifications: Iterable[Notification]) -> None:
         """Deliver notifications to the listeners on this node."""
         if not self._listeners:
             return
         for notification in notifications:
+            if database_id == NO_DATABASE and notification.channel == _IN_DOUBT:
+                doubted_id, channel = notification.payload.split(" ", 1)
+                listeners = self._listeners.get((int(doubted_id), channel), ())
+                _note_loss(listeners, "the outcome of a commit with NOTIFY is unknown")
             for listener in self._listeners.get((database_id, notification.channel), ()):
                 listener.take(notification)
+
+
+def _note_loss(listeners: Iterable[Listener], cause: str) -> None:
+    for listener in listeners:
+        if isinstance(listener, Inbox):
+            listener.note_loss(cause)
 
 
 class Inbox:
@@ -145,28 +161,36 @@ class Inbox:
         self.channels: dict[str, None] = {}
         self.waiting: list[Notification] = []
         """The received notifications that have not been sent to the client yet."""
-        self.lost = 0
-        """The number of notifications dropped because `waiting` had no room."""
-        self.possible_loss = ""
-        """Why the session may have missed notifications, until the client has been told."""
+        self.loss = ""
+        """Why the session has or may have missed notifications. It must end once it has been sent `waiting`."""
         self.on_arrival: Callable[[], None] | None = None
-        """Called when `waiting` becomes non-empty, or `possible_loss` is set."""
+        """Called when `waiting` becomes non-empty, or `loss` is set."""
+        self._has_overflowed = False
         self._notifications = notifications
 
     def take(self, notification: Notification) -> None:
         """Receive a notification."""
-        was_empty = not (self.waiting or self.lost)
-        if self.lost or len(self.waiting) >= WAITING_MAX or not self._make_room(notification):
-            self.lost += 1
-        else:
-            self.waiting.append(notification)
-        if was_empty and self.on_arrival is not None:
+        if self._has_overflowed or len(self.waiting) >= WAITING_MAX or not self._make_room(notification):
+            self._has_overflowed = True
+            self.note_loss("the connection left too many unread")
+            return
+        self.waiting.append(notification)
+        if len(self.waiting) == 1 and self.on_arrival is not None:
             self.on_arrival()
 
-    def note_possible_loss(self, cause: str) -> None:
-        self.possible_loss = cause
-        if self.on_arrival is not None:
-            self.on_arrival()
+    def note_loss(self, cause: str) -> None:
+        if not self.loss:
+            self.loss = cause
+            if self.on_arrival is not None:
+                self.on_arrival()
+
+    def loss_error(self) -> SqlError:
+        """Return the error with which the session ends."""
+        return sql_error(
+            SqlState.CRASH_SHUTDOWN,
+            f"terminating connection because notifications may have been lost: {self.loss}",
+            hint="Reconnect, run LISTEN, and read the tables whose changes they announce.",
+        )
 
     def _make_room(self, notification: Notification) -> bool:
         try:
@@ -218,11 +242,17 @@ class Inbox:
                 for ended in [channel] if channel else list(self.channels):
                     self.channels.pop(ended, None)
                     self._notifications.end(self.info.database_id, ended, self)
+        if changes and not self.channels:  # A session that has stopped listening waits for nothing.
+            self.loss = ""
+            self._has_overflowed = False
         self._channels_charge.resize(CHANNEL_BYTES * len(self.channels), may_refuse=False)
         if len(actions) > len(changes):
             sender = self.info.backend_pid
             sent = (Notification(sender, *texts) for kind, *texts in actions if kind == "notify")
             self._notifications.send(self.info.database_id, sent, charge)
+
+    def doubt(self, channels: Iterable[str]) -> None:
+        self._notifications.send_doubt(self.info.database_id, channels)
 
     def close(self) -> None:
         """Stop listening at the end of the session."""
@@ -279,6 +309,10 @@ class PendingNotifies:
     def apply(self) -> None:
         """Apply the actions after the commit."""
         self._inbox.apply(self._actions, self._charge)
+
+    def give_up(self) -> None:
+        """End the listeners of the notified channels, after a commit whose outcome is unknown."""
+        self._inbox.doubt(dict.fromkeys(channel for kind, channel, _ in self._actions if kind == "notify"))
 
 
 class HasPendingNotifies(Protocol):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Final
 
 from msgspec.structs import replace
@@ -15,10 +14,10 @@ from txndb.sql.catalog.large_objects import LargeObjectStore
 from txndb.sql.catalog.parameters import boolean, locale_encoding
 from txndb.sql.catalog.tablespaces import REFERENCE_TABLESPACE
 from txndb.sql.catalog.templates import BUILT_IN_TEMPLATES, TEMPLATE0, TEMPLATE1, TemplateSnapshot
-from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.catalog.without_effect import warning
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.objects.collations import builtin_locale
+from txndb.sql.ddl.objects.database_users import require_unused, wait_for_disconnects
 from txndb.sql.ddl.objects.database_versions import (
     VERSION_OPTIONS,
     changed_versions,
@@ -50,9 +49,6 @@ _COLLATION_OPTIONS: Final = words("locale lc_collate icu_locale locale_provider 
 _LOCALE_COLUMNS: Final = ("datcollate", "datctype", "datlocprovider", "daticulocale", "daticurules")
 PERMANENT_DATABASES: Final = ("defaultdb", "postgres")
 """These databases can be neither dropped nor renamed, because clients connect to them by default."""
-SESSION_END_WAIT_S: Final = 5.0
-"""How long RENAME waits for the sessions of a database to end, as in PostgreSQL."""
-SESSION_END_POLL_S: Final = 0.1
 
 
 async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
@@ -273,32 +269,7 @@ async def rename_database(c: DdlContext, node: ast.Rename) -> str:
         raise FeatureNotSupportedError("current database cannot be renamed")
     if database.name in PERMANENT_DATABASES:
         raise sql_error(SqlState.OBJECT_IN_USE, f'database "{database.name}" cannot be renamed')
-    await _wait_until_unused(c, database)
+    await wait_for_disconnects(c.info, database)
+    await require_unused(c, database, force=False)
     c.apply([replace(database, name=node.new)])
     return "ALTER DATABASE"
-
-
-async def _wait_until_unused(c: DdlContext, database: DatabaseDesc) -> None:
-    """Raise 55006 unless the sessions of a database end soon. They would go on using its old name."""
-    if count := await remaining_sessions(c.info, database, SESSION_END_WAIT_S):
-        others = "is 1 other session" if count == 1 else f"are {count} other sessions"
-        raise sql_error(
-            SqlState.OBJECT_IN_USE,
-            f'database "{database.name}" is being accessed by other users',
-            detail=f"There {others} using the database.",
-        )
-
-
-async def remaining_sessions(info: SessionInfo, database: DatabaseDesc, wait_s: float) -> int:
-    """Count the sessions of a database that do not end within `wait_s`.
-
-    The protocol does not acknowledge a disconnect, so a client's next statement can overtake the end of its session.
-    """
-    loop = asyncio.get_running_loop()
-    deadline_s = loop.time() + wait_s
-    while True:
-        sessions = (await info.backend.sessions.survey()).sessions
-        count = sum(session.database_id == database.id for session in sessions)
-        if not count or loop.time() >= deadline_s:
-            return count
-        await asyncio.sleep(SESSION_END_POLL_S)

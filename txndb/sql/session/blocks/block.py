@@ -450,6 +450,8 @@ class Block:
             self.state.note_error(error)
             for line in self.audited:
                 self.services.statements.log(f"{line} -- outcome unknown")
+            if self.pending_notifies is not None:
+                self.pending_notifies.give_up()
             if (lease := catalog_use.lease) is not None:
                 lease.note_use(lease.not_after)  # it may still commit, up to the lease's end (D4)
             raise

@@ -10,7 +10,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import nullcontext
 from typing import Final, Protocol, TypeVar
 
@@ -74,6 +74,7 @@ class CatalogUse:
     """
 
     __slots__ = (
+        "_last_checks",
         "_obstacle",
         "_present",
         "_present_privileges",
@@ -138,6 +139,7 @@ class CatalogUse:
         self._uncommitted_counters: dict[int, int] | None = None
         self._present: Catalog | None = None
         """Today's catalog, for a historical query that is no part of another transaction."""
+        self._last_checks: tuple[Callable[[Catalog], Awaitable[None]], ...] = ()
         self.follows_privileges = False
         """Whether each statement needs the present privileges too, once the transaction reads at a fixed timestamp."""
         self._present_privileges: PresentPrivileges | None = None
@@ -711,12 +713,19 @@ class CatalogUse:
             await prepare_changed_keys(self.base, self.catalog)
             self.lease.changes = changed_keys(self.base, self.catalog)
             await self.schema_locks().revoke_leases(self.lease, self.lock_wait_us)
+            for check in self._last_checks:
+                await check(self.catalog)
+
+    def check_before_commit(self, check: Callable[[Catalog], Awaitable[None]]) -> None:
+        """Have the final catalog passed to `check` once no node can use the objects that the DDL has changed."""
+        self._last_checks += (check,)
 
     def release(self) -> None:
         """Release the lease, and the memory of the transaction's descriptors."""
         if self._uncommitted_counters is not None:
             self._services.orphaned_counters.candidates.update(self._uncommitted_counters)
         self.definitions = self._obstacle = self._uncommitted_counters = self._present_privileges = None
+        self._last_checks = ()
         if self.locks is not None:
             self.locks.release()
         if self.lease is not None:

@@ -58,6 +58,7 @@ class BackendStatus:
         self._warned_us = 0
         self._warnings: list[str] = []
         """The warnings that the caller has had about the statement that began at `_warned_us`."""
+        self.is_internal = False
         self.is_walsender = False
         self.slot_snapshots: dict[str, int] = {}
         """The snapshot that CREATE_REPLICATION_SLOT has exported, until the next replication command."""
@@ -128,6 +129,7 @@ class BackendStatus:
             snapshots=self.shared_snapshots(),
             slots=info.slots,
             is_walsender=self.is_walsender,
+            is_internal=self.is_internal,
             awaits_catalog=guard.awaits_lease,
         )
         if block is not None and (txn := block.txn) is not None:
