@@ -36,7 +36,7 @@ def test_the_option_applies_the_configuration_as_of_the_restored_time(one, other
     ):
         one.execute(sql)
     other.execute(f"RESTORE FROM '{tmp_path}/b' {then}")
-    assert configuration(other) == default
+    assert configuration(other) == [default[0], [*default[1], ("t", 7, "[]")], default[2]]
     other.execute("DROP TABLE t")
     other.execute(f"RESTORE FROM '{tmp_path}/b' {then} WITH cluster_configuration")
     assert configuration(other) == expected
@@ -64,4 +64,3 @@ def test_the_option_needs_a_whole_cluster(one, tmp_path):
     one.execute(f"BACKUP DATABASE defaultdb INTO '{tmp_path}'")
     assert code(one, f"RESTORE FROM '{tmp_path}' WITH cluster_configuration") == "55000"
     assert code(one, f"RESTORE DATABASE defaultdb FROM '{tmp_path}' WITH cluster_configuration") == "42601"
-    assert code(one, f"RESTORE FROM '{tmp_path}' WITH skip_unmatched_localities") == "42601"

@@ -57,11 +57,13 @@ DEFAULT_ZONE: Final = Zone(range_max_bytes=LARGE_RANGE_BYTES)
 """The zone with which a cluster begins, and to which an operator can reset it."""
 
 
-class TableZone(msgspec.Struct, frozen=True):
+class TableZone(msgspec.Struct, frozen=True, omit_defaults=True):
     """A table's zone. Only the options named in `own` are set, and the rest follow the cluster's default."""
 
     zone: Zone
     own: tuple[str, ...]
+    inherited: tuple[str, ...] = ()
+    """Those of `own` that a partition has from its parent (`placement.table_zones`)."""
 
 
 class DecommissionStage(enum.IntEnum):

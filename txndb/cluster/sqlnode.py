@@ -38,6 +38,7 @@ from txndb.errors import (
 )
 from txndb.primitives.ids import NodeId, Timestamp
 from txndb.ranges.descriptor import node_of
+from txndb.releases.versions import Since
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sql.adoption import JobAdopter
 from txndb.sql.backup.archive import Location
@@ -375,13 +376,13 @@ class SqlNode:
             starts.append(table_prefix(table_id + 1))
         await self.control.unsplit(starts)
         if table_id in node.policy.tables and await node.snapshot().get([descriptor_key(table_id)]) == [None]:
-            await self.control.configure_zone(table_id, {})
+            await self.control.remove_zone(table_id)
 
     def _open_transactions(self) -> set[bytes]:
         return {session.attempt for session in self.services.sessions.states() if session.attempt}
 
     def _sweep(self) -> None:
-        """Remove what dropped objects and rolled-back sequences have left."""
+        """Remove what dropped objects and rolled-back sequences have left, and complete the zones of partitions."""
         now_us = self._node.env.time.monotonic_us()
         catalog = self.leases.current_catalog()
         if catalog is not None and now_us >= self._sweep_due_us:
@@ -390,6 +391,9 @@ class SqlNode:
             self._node.spawn(self.services.forget_outdated_plans(catalog), "outdated plans")
             if self.services.orphaned_counters.candidates:
                 self._node.spawn(self._delete_orphaned_counters(), "orphaned counters")
+            may_inherit = self.services.kv.version_in_use >= Since.INHERITED_ZONES
+            if may_inherit and self.control.lacks_inherited_zones(catalog.tracking(None)):
+                self._node.spawn(self.control.inherit_zones(catalog.tracking(None)), "zones of partitions")
 
     async def _delete_orphaned_counters(self) -> None:
         with best_effort():  # The next sweep tries again.

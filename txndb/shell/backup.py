@@ -28,7 +28,7 @@ _FLAGS: Final = {
     "WITH new_table_name = '…' or into_db = '…'": "with --table NAME --into DATABASE",
     "WITH into_db = '…'": "use --table NAME --into DATABASE",
     "WITH skip_missing_foreign_keys": "use --skip-missing-foreign-keys",
-    "WITH cluster_configuration, skip_unmatched_localities": "with --skip-unmatched-localities too",
+    "WITH skip_unmatched_localities": "with --skip-unmatched-localities",
     "WITH allow_other_cluster.": "with --allow-other-cluster.",
 }
 

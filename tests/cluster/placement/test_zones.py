@@ -102,3 +102,24 @@ def test_invalid_or_unauthorized_admin_statements_fail_without_effect():
     ):
         assert world.refusal(statement)[0] == "42501"
     assert world.node(1).policy.version == 1  # This is the policy of a new cluster.
+
+
+def test_rows_of_later_and_nested_partitions_follow_their_tables_zone():
+    world = PlaceWorld(3, localities=SITES)
+    world.sql(
+        "CREATE TABLE p (k int PRIMARY KEY) PARTITION BY RANGE (k)",
+        "ALTER TABLE p CONFIGURE ZONE USING num_replicas = 1, constraints = '[+region=us]'",
+        "CREATE TABLE middle PARTITION OF p DEFAULT PARTITION BY RANGE (k)",
+        "CREATE TABLE leaf PARTITION OF middle DEFAULT",
+    )
+    world.until(lambda: [row[4] for row in world.sql("SHOW RANGES FROM TABLE leaf")] == ["{3}"])
+
+
+def test_partitions_of_an_earlier_release_get_their_tables_zone():
+    world = PlaceWorld(3, localities=SITES)
+    world.sql("CREATE TABLE p (k int) PARTITION BY RANGE (k)", "CREATE TABLE leaf PARTITION OF p DEFAULT")
+    ((parent_id, leaf_id),) = world.sql("SELECT 'p'::regclass::oid, 'leaf'::regclass::oid")
+    node = world.node(1)
+    change = node.sql.control.zone_change(parent_id, {"num_replicas": "1"})
+    world.hosts[0].core.begin(lambda: node.placement.keeper.change(change.apply))
+    world.until(lambda: node.policy.zone_of(leaf_id).num_replicas == 1, 120)

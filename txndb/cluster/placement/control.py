@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from msgspec.structs import replace
@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from txndb.cluster.follower_reads import FollowerReads
 from txndb.cluster.placement.keeper import ROW_KEY, decode_policy
 from txndb.cluster.placement.placement import Placement
+from txndb.cluster.placement.table_zones import NO_ZONE, check_tablespaces, with_inherited_zones
 from txndb.cluster.placement.tables import shape_of
 from txndb.cluster.placement.values import SETTINGS, ZONE_OPTIONS, kind_of, read_value
 from txndb.cluster.policy import (
@@ -27,8 +28,9 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import NodeId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import node_of
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.parse.ast.cluster import NodeAction
-from txndb.sql.session.shared.cluster import RangeShape
+from txndb.sql.session.shared.cluster import PolicyChange, RangeShape, TableMove
 from txndb.txn.api import Txn
 
 
@@ -47,16 +49,14 @@ class Control:
             for setting, kind in kinds.items()
         ]
 
-    async def set_setting(self, name: str, text: str | None) -> None:
+    def setting_change(self, name: str, text: str | None) -> PolicyChange:
         kind_of(SETTINGS, name)
         values = {
             name: getattr(ClusterSettings(), name) if text is None else read_value(SETTINGS, name, text)
         }
-        await self._placement.keeper.change(
-            lambda policy: replace(policy, settings=replace(policy.settings, **values))
-        )
+        return PolicyChange(lambda policy: replace(policy, settings=replace(policy.settings, **values)))
 
-    async def configure_zone(self, table_id: int, options: Mapping[str, str | None]) -> str:
+    def zone_change(self, table_id: int, options: Mapping[str, str | None]) -> PolicyChange:
         options = options or dict.fromkeys(ZONE_OPTIONS)
         values: dict[str, Any] = {}
         for name, text in options.items():
@@ -68,28 +68,63 @@ class Control:
 
         def change(policy: Policy) -> Policy:
             if not table_id:
-                return _check_replica_counts(replace(policy, default=replace(policy.default, **values)))
+                return replace(policy, default=replace(policy.default, **values))
             tables = dict(policy.tables)
-            before = tables.pop(table_id, TableZone(Zone(), ()))
+            before = tables.pop(table_id, NO_ZONE)
             own = tuple(sorted(name for name in {*before.own, *options} if options.get(name, "") is not None))
             if own:
-                tables[table_id] = TableZone(replace(before.zone, **values), own)
-            return _check_replica_counts(replace(policy, tables=tables))
+                inherited = tuple(name for name in before.inherited if name not in options)
+                tables[table_id] = TableZone(replace(before.zone, **values), own, inherited)
+            return replace(policy, tables=tables)
 
-        await self._placement.keeper.change(change)
-        zone = self._node.policy.zone_of(table_id)
+        return PolicyChange(change, (table_id,) if table_id else ())
+
+    def describe_missing_nodes(self, table_id: int, changes: Sequence[PolicyChange]) -> str:
+        zone = _with_changes(self._node.policy, changes).zone_of(table_id)
         views = self._placement.store_pool.views().values()
         machine_count = len(
             {view.machine for view in views if not view.leaving and zone.admits(view.locality)}
         )
-        lacks_machines = machine_count < zone.num_replicas and any(
-            options.get(name) for name in ("num_replicas", "constraints")
-        )
-        return (
-            f"the cluster has nodes for only {machine_count} of the zone's {zone.num_replicas} replicas"
-            if lacks_machines
-            else ""
-        )
+        if machine_count >= zone.num_replicas:
+            return ""
+        return f"the cluster has nodes for only {machine_count} of the zone's {zone.num_replicas} replicas"
+
+    async def write_policy(
+        self, txn: Txn, changes: Sequence[PolicyChange], catalog: Catalog | None, moves: Sequence[TableMove]
+    ) -> bool:
+        table_ids = [table_id for change in changes for table_id in change.object_ids]
+        table_ids += [move.now.id for move in moves]
+        attached_ids = {move.now.id for move in moves if move.was is not None}
+
+        def change(before: Policy) -> Policy:
+            after = _with_changes(before, changes)
+            if catalog is not None and (before.tables or after.tables):
+                after = with_inherited_zones(after, catalog, table_ids, attached_ids)
+                if not any(change.is_copy for change in changes):
+                    check_tablespaces(before, after, catalog, moves)
+            return _check_replica_counts(after)
+
+        if all(
+            one.is_copy for one in changes
+        ):  # Most DDL concerns no zone, and so must not wait for the row.
+            (row,) = await self._node.snapshot().get([ROW_KEY])
+            stored = self._node.policy if row is None else decode_policy(row)
+            if change(stored) == stored:
+                return False
+        await self._placement.keeper.change_in(txn, change)
+        return True
+
+    def lacks_inherited_zones(self, catalog: Catalog) -> bool:
+        """Return whether partitions lack their tables' zones: after an upgrade, or if both changed at the same time."""
+        policy = self._node.policy
+        return _with_all_inherited(policy, catalog) is not policy
+
+    async def inherit_zones(self, catalog: Catalog) -> None:
+        with best_effort():  # The next sweep tries again.
+            await self._placement.keeper.change(lambda policy: _with_all_inherited(policy, catalog))
+
+    async def remove_zone(self, table_id: int) -> None:
+        await self._placement.keeper.change(self.zone_change(table_id, {}).apply)
 
     def _localities(self) -> list[tuple[str, ...]]:
         return [view.locality for view in self._placement.store_pool.views().values() if not view.leaving]
@@ -107,27 +142,37 @@ class Control:
     def _is_matched(self, demands: LocalityConstraints) -> bool:
         return any(meets(locality, demands) for locality in self._localities())
 
-    def check_localities(self, row: bytes | None, old_ids: Collection[int]) -> None:
-        saved = Policy() if row is None else decode_policy(row)
-        for old_id in (0, *sorted(saved.tables.keys() & old_ids)):
-            hint = "Start such a node, or restore WITH cluster_configuration, skip_unmatched_localities."
-            self._check_satisfiable(saved.zone_of(old_id), hint)
-
-    async def restore_policy(
-        self, txn: Txn, row: bytes | None, ids: Mapping[int, int], *, skips_unmatched: bool
-    ) -> None:
-        saved = Policy() if row is None else decode_policy(row)
-        default = DEFAULT_ZONE if row is None else saved.default
-        zones = _moved_zones(saved, ids)
+    def restored_zones(
+        self,
+        row: bytes | None,
+        ids: Mapping[int, int],
+        *,
+        with_defaults: bool = False,
+        skips_unmatched: bool = False,
+    ) -> PolicyChange:
+        saved = Policy(default=DEFAULT_ZONE) if row is None else decode_policy(row)
+        default = saved.default
+        zones = {ids[old_id]: zone for old_id, zone in saved.tables.items() if old_id in ids}
         if skips_unmatched:
             default = self._without_unmatched(default)
             zones = {key: replace(own, zone=self._without_unmatched(own.zone)) for key, own in zones.items()}
-        await self._placement.keeper.change_in(
-            txn,
-            lambda policy: _check_replica_counts(
-                replace(policy, settings=saved.settings, default=default, tables=policy.tables | zones)
-            ),
-        )
+
+        def change(policy: Policy) -> Policy:
+            policy = replace(policy, tables=policy.tables | zones)
+            return replace(policy, settings=saved.settings, default=default) if with_defaults else policy
+
+        return PolicyChange(change, zones.keys(), is_copy=True)
+
+    def check_restorable(self, change: PolicyChange, *, with_defaults: bool) -> None:
+        policy = _check_replica_counts(change.apply(self._node.policy))
+        for object_id in (*[0] * with_defaults, *change.object_ids):
+            hint = "Start such a node, or restore WITH skip_unmatched_localities."
+            self._check_satisfiable(policy.zone_of(object_id), hint)
+
+    def keeps_constraints(self, row: bytes | None, old_id: int, group_id: int) -> bool:
+        saved = NO_ZONE if row is None else decode_policy(row).tables.get(old_id, NO_ZONE)
+        wanted = saved.zone.constraints if "constraints" in saved.own else ()
+        return set(self._node.policy.zone_of(group_id).constraints).issuperset(wanted)
 
     def _without_unmatched(self, zone: Zone) -> Zone:
         return replace(
@@ -135,12 +180,6 @@ class Control:
             constraints=tuple(pair for pair in zone.constraints if self._is_matched(pair[0])),
             lease_preferences=tuple(filter(self._is_matched, zone.lease_preferences)),
         )
-
-    async def restore_zones(self, txn: Txn, row: bytes | None, ids: Mapping[int, int]) -> None:
-        if row is not None and (zones := _moved_zones(decode_policy(row), ids)):
-            await self._placement.keeper.change_in(
-                txn, lambda policy: _check_replica_counts(replace(policy, tables=policy.tables | zones))
-            )
 
     async def refresh_policy(self) -> None:
         with best_effort():  # The replicas of the row spread it anyway.
@@ -185,8 +224,15 @@ class Control:
         return await self._follower_reads.newest(spans)
 
 
-def _moved_zones(saved: Policy, ids: Mapping[int, int]) -> dict[int, TableZone]:
-    return {ids[old_id]: zone for old_id, zone in saved.tables.items() if old_id in ids}
+def _with_changes(policy: Policy, changes: Iterable[PolicyChange]) -> Policy:
+    for change in changes:
+        policy = change.apply(policy)
+    return policy
+
+
+def _with_all_inherited(policy: Policy, catalog: Catalog) -> Policy:
+    parent_ids = [one for one in policy.tables if getattr(catalog.descriptors.get(one), "strategy", None)]
+    return with_inherited_zones(policy, catalog, parent_ids)
 
 
 def _check_replica_counts(policy: Policy) -> Policy:

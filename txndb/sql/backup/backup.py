@@ -138,7 +138,7 @@ class BackupCopy:
         last = await self._resume(saved) if saved else BackupCheckpoint([], Position())
         self._memory.count_reads(READ_BYTES)
         indexes = await self._copy_catalog(is_copied_before=bool(saved))
-        if backup.has_configuration and not saved:
+        if not saved:
             await self._copy_configuration()
         self._memory.count_reads(-READ_BYTES)
         if not saved:
@@ -243,7 +243,9 @@ class BackupCopy:
 
     async def _copy_configuration(self) -> None:
         key = await self._archive.key_for(self._backup.name, self._backup.encryption)
-        async for page in configuration_pages(self._snapshot, self._backup.since, key):
+        async for page in configuration_pages(
+            self._snapshot, self._backup.since, key, has_schedules=self._backup.has_configuration
+        ):
             self._add(CATALOG_INDEX, page)
             if self._is_file_full():
                 await self._write_file()

@@ -1,4 +1,4 @@
-"""The zones, cluster settings and schedules in a backup of the whole cluster.
+"""The zones, cluster settings and schedules in a backup. Only that of a whole cluster has schedules.
 
 Their rows are copied beside the descriptors, with their history, so a restore gets them as of its own time. The key
 of a schedule is never copied, because a backup must not open other backups (rule J11).
@@ -46,12 +46,14 @@ class Configuration(NamedTuple):
 
 
 async def configuration_pages(
-    view: Snapshot, since: int, backup_key: BackupKey | None
+    view: Snapshot, since: int, backup_key: BackupKey | None, *, has_schedules: bool
 ) -> AsyncIterator[bytes]:
     """Yield the pages of versions that a backup stores."""
     period = Period(since, whole=True)
     async for page in view.history(POLICY, POLICY + b"\0", period):
         yield page
+    if not has_schedules:
+        return
     async for page in view.history(SCHEDULES, prefix_end(SCHEDULES), period):
         yield msgspec.msgpack.encode(
             [(key, at, row and _without_key(row, backup_key)) for key, at, row in decode_page(page)]

@@ -42,8 +42,11 @@ async def copy_template(
     database: DatabaseDesc,
     sequences: SequenceCache,
     statistics: StatisticsCache,
-) -> None:
-    """Copy the objects and rows of a template into `database`, which the transaction has just created."""
+) -> dict[int, int]:
+    """Copy the objects and rows of a template into `database`, which the transaction has just created.
+
+    Return the id of each copy, by that of its original.
+    """
     selection = Selection(template.catalog, template.catalog, has_large_objects=template.has_large_objects)
     selection.add_template(template.database, database)
     _keep_shared_objects(c, template, selection)
@@ -57,6 +60,7 @@ async def copy_template(
     for table in selection.made.values():
         if isinstance(table, TableDesc):
             _copy_statistics(c, statistics, table, ids)
+    return {old_id: ids[old_id] for old_id in selection.made}
 
 
 def _keep_shared_objects(c: DdlContext, template: TemplateSnapshot, selection: Selection) -> None:

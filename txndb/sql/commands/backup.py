@@ -55,7 +55,7 @@ _OPTIONS: Final[dict[str, tuple[tuple[str, ...], bool]]] = {
     "new_db_name": (("RESTORE DATABASE",), True),
     "new_table_name": (("RESTORE TABLE",), True),
     "cluster_configuration": (("RESTORE CLUSTER",), False),
-    "skip_unmatched_localities": (("RESTORE CLUSTER",), False),
+    "skip_unmatched_localities": (("RESTORE",), False),
     "into_db": (("RESTORE TABLE",), True),
     "skip_missing_foreign_keys": (("RESTORE TABLE",), False),
     PASSPHRASE_OPTION: (_ALL_STATEMENTS, True),
@@ -137,12 +137,6 @@ def check_options(node: BackupStatement) -> None:
             )
     if sum(name in (PASSPHRASE_OPTION, KEY_OPTION) for name, _ in node.options) > 1:
         raise sql_error(SqlState.SYNTAX_ERROR, f"give only one {PASSPHRASE_OPTION} or {KEY_OPTION}")
-    if "skip_unmatched_localities" in dict(node.options) and "cluster_configuration" not in dict(
-        node.options
-    ):
-        raise sql_error(
-            SqlState.SYNTAX_ERROR, 'option "skip_unmatched_localities" needs cluster_configuration'
-        )
 
 
 async def open_archive(session: Session, node: BackupStatement) -> Archive:
@@ -231,7 +225,7 @@ async def _restore(
     if "cluster_configuration" in options and not last.has_configuration:
         raise sql_error(
             SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
-            f'backup "{last.name}" has no zones, cluster settings or schedules',
+            f'backup "{last.name}" has no default zone, cluster settings or schedules',
             detail=f"Only backups of a whole cluster have them, since cluster version {CONFIGURATION_SINCE}.",
         )
     details = RestoreDetails(

@@ -14,13 +14,14 @@ from txndb.sql.session.api import ColumnInfo, Result, text_columns
 from txndb.sql.session.blocks.block import Block, reading
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
+from txndb.sql.session.shared.cluster import PolicyChange
 
 
 async def configure_zone(
     session: Session, node: ConfigureZone, _s: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
     """Run CONFIGURE ZONE for a table, a tablespace or the default."""
-    _before_change(session, block, "CONFIGURE ZONE")
+    _require_writable(session, block, "CONFIGURE ZONE")
     options = dict(node.options)
     table_id = 0
     if len(options) < len(node.options):
@@ -38,13 +39,18 @@ async def configure_zone(
             session.notice("NOTICE", SqlState.SUCCESSFUL_COMPLETION, f"{error.message}, skipping")
             return Result("CONFIGURE ZONE")
         table_id = table.id
-        if options and table.group and (tablespace := tablespace_name(catalog, table)):
+        is_partial = table.group and any(
+            options.get(name) for name in ("lease_preferences", "range_max_bytes")
+        )
+        if is_partial and (tablespace := tablespace_name(catalog, table)):
             message = (
-                f'this zone covers only the keys of table "{table.name}" outside tablespace "{tablespace}"'
+                f'lease preferences and range sizes apply only to the keys outside tablespace "{tablespace}"'
             )
-            hint = "Use ALTER TABLESPACE ... CONFIGURE ZONE for the others."
-            session.notice("WARNING", SqlState.WARNING, message, hint)
-    if warning := await session.services.admin.control.configure_zone(table_id, options):
+            session.notice("NOTICE", SqlState.SUCCESSFUL_COMPLETION, message)
+    control = session.services.admin.control
+    changes = await _change_policy(session, block, "CONFIGURE ZONE", control.zone_change(table_id, options))
+    places_replicas = options.get("num_replicas") or options.get("constraints")
+    if places_replicas and (warning := control.describe_missing_nodes(table_id, changes)):
         session.notice("WARNING", SqlState.WARNING, warning)
     return Result("CONFIGURE ZONE")
 
@@ -53,8 +59,9 @@ async def set_cluster_setting(
     session: Session, node: SetClusterSetting, _s: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
     """SET and RESET CLUSTER SETTING."""
-    _before_change(session, block, "SET CLUSTER SETTING")
-    await session.services.admin.control.set_setting(node.name, node.value)
+    _require_writable(session, block, "SET CLUSTER SETTING")
+    change = session.services.admin.control.setting_change(node.name, node.value)
+    await _change_policy(session, block, "SET CLUSTER SETTING", change)
     return Result("SET CLUSTER SETTING")
 
 
@@ -75,24 +82,30 @@ async def alter_node(
     session: Session, node: AlterNode, _s: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
     """Run ALTER NODE. The cluster carries out the change in the background."""
-    _before_change(session, block, "ALTER NODE")
+    _require_writable(session, block, "ALTER NODE")
+    if block is not None and block.explicit:  # This is no error, because most drivers always open a block.
+        message = "ALTER NODE takes effect at once, and a rollback does not undo it"
+        session.notice("NOTICE", SqlState.SUCCESSFUL_COMPLETION, message)
     await session.services.admin.control.alter_node(node.node, node.action)
     return Result("ALTER NODE")
 
 
-def _before_change(session: Session, block: Block | None, what: str) -> None:
-    """Raise 25006 if the cluster command `what` is issued in a read-only transaction.
+async def _change_policy(
+    session: Session, block: Block | None, what: str, change: PolicyChange
+) -> Sequence[PolicyChange]:
+    """Have a change made when the statement's transaction commits. Return all of that transaction's changes."""
 
-    Inside a transaction block, send a notice that a rollback does not undo it. That is not an error, because migrations
-    and most drivers always open a block.
-    """
+    async def add(block: Block) -> Sequence[PolicyChange]:
+        block.write_txn(what)
+        block.policy_changes += (change,)
+        return block.policy_changes
+
+    return await (session.transactions.autocommit(add) if block is None else add(block))
+
+
+def _require_writable(session: Session, block: Block | None, what: str) -> None:
+    """Raise 25006 if the cluster command `what` is issued in a read-only transaction."""
     if block.read_only if block is not None and block.explicit else session.context.reads_only:
         raise sql_error(
             SqlState.READ_ONLY_SQL_TRANSACTION, f"cannot execute {what} in a read-only transaction"
-        )
-    if block is not None and block.explicit:
-        session.notice(
-            "NOTICE",
-            SqlState.SUCCESSFUL_COMPLETION,
-            f"{what} takes effect at once, and a rollback does not undo it",
         )

@@ -7,6 +7,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from txndb.encoding.keys import POLICY
 from txndb.errors import FeatureNotSupportedError
 from txndb.memory.budget import MemoryKind
 from txndb.primitives.datum import Datum
@@ -195,9 +196,11 @@ async def ddl_in(
         copies_rows=isinstance(node, ast.Refresh | ast.CreateTableAs),
     )
     if c.unfilled is not None:
-        await template.copy_template(
+        ids = await template.copy_template(
             c, *c.unfilled, session.services.sequences, session.services.statistics.cache
         )
+        (policy,) = await c.unfilled[0].view.get([POLICY])
+        block.policy_changes += (session.services.admin.control.restored_zones(policy, ids),)
         outcome.catalog = c.catalog
     for notice in outcome.notices:
         session.notice(notice.severity, notice.sqlstate, notice.message, detail=notice.detail)

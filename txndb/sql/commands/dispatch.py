@@ -158,7 +158,9 @@ async def _as_superuser(
             context.info.acl_checker(catalog).must_be_superuser("run this statement")
     line = await audit_line(context, source.text)
     result = await handler(session, node, source, params, block)
-    if not result.tag.startswith("SHOW"):
+    if block is not None and isinstance(node, ConfigureZone | SetClusterSetting):
+        block.audited += (line,)
+    elif not result.tag.startswith("SHOW"):
         session.services.statements.log(line)
     return result
 

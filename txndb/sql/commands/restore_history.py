@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 from txndb.encoding.keys import POLICY
 from txndb.errors import SnapshotTooOldError, sql_error
@@ -33,19 +34,19 @@ async def run(
     values = time_parameters(params, source.param_types, session.env)
     read_ts = as_of_timestamp(services, session.env, node.as_of, values)
 
-    async def restore(c: DdlContext, _: ast.Statement) -> DdlOutcome:
+    async def restore(block: Block, c: DdlContext, _: ast.Statement) -> DdlOutcome:
         before = c.catalog
         view = services.kv.snapshot(read_ts)
         (policy,) = await view.get([POLICY])
         ids = await restore_from_history(c, restore_request(session, node), view)
-        await control.restore_zones(c.txn, policy, ids)
+        block.policy_changes = (control.restored_zones(policy, ids),)
         return DdlOutcome("RESTORE", c.catalog, c.notices, [], before)
 
     async def in_transaction(block: Block) -> None:
         # One snapshot would hide the copied rows. READ COMMITTED waits for the users of existing tables (rule Y5).
         waits = session.context.reads_snapshots and node.kind == ObjectKind.TABLE
         block.set_isolation("read committed" if waits else "serializable", has_snapshot_isolation=False)
-        await ddl_in(session, node, source, block, perform=restore)
+        await ddl_in(session, node, source, block, perform=partial(restore, block))
 
     try:
         wait_us = session.context.timeouts.lock_us or services.kv.limits.lock_wait_us
@@ -53,5 +54,4 @@ async def run(
     except SnapshotTooOldError as error:
         hint = "The cluster no longer has the data of that time. Restore it from a backup."
         raise sql_error(error.code, error.message, hint=hint) from None
-    await control.refresh_policy()
     return Result("RESTORE")

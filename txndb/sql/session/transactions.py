@@ -31,6 +31,7 @@ from txndb.sql.catalog.leases import Age
 from txndb.sql.executor.constraints.pending_checks import run_deferred_checks
 from txndb.sql.session.api import Result
 from txndb.sql.session.blocks.block import WEAK_LEVELS, Block, SavepointMark
+from txndb.sql.session.blocks.policy_changes import write_policy
 from txndb.sql.session.configuration.timeouts import RetryDeadline
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.queries.portal_registry import OpenQueries
@@ -236,6 +237,9 @@ class Transactions:
             if self.before_commit is not None or block.deferred.waiting:
                 await self._run_or_roll_back(block, self._run_pre_commit(block))
             block.advisory_lease = self.context.locks.advisory_lease
+            writes_policy = False
+            if catalog_use.own_ddl or block.policy_changes:
+                writes_policy = await self._run_or_roll_back(block, write_policy(block))
             if catalog_use.own_ddl:
                 await self._run_or_roll_back(block, catalog_use.note_private_ddl(self.context.info.temporary))
             if self.fence is not None and block.txn is not None and block.txn.has_writes:
@@ -245,6 +249,8 @@ class Transactions:
                 self.context.committed_range_count = block.txn.committed_range_count
             if catalog_use.own_ddl:
                 self.after_ddl(block)
+            if writes_policy:
+                await self.context.services.admin.control.refresh_policy()
         except BaseException:
             self.queries.drop_cursors_of(block)
             self._restore_settings(block)

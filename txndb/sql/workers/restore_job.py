@@ -7,7 +7,7 @@ cluster's catalog may have changed meanwhile.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from functools import partial
 
 import msgspec
@@ -22,6 +22,7 @@ from txndb.sql.backup.restore import Restore, RestoreCheckpoint, Writes, assign_
 from txndb.sql.backup.selection import Selection
 from txndb.sql.backup.targets import TargetNames
 from txndb.sql.bridge import bridged
+from txndb.sql.catalog.descriptors import TablespaceDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.jobs.claims import Claim
@@ -30,6 +31,7 @@ from txndb.sql.jobs.schedules import Schedule
 from txndb.sql.session.blocks.block import Block, reading
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
+from txndb.sql.session.shared.cluster import PolicyChange
 from txndb.sql.workers.job_runner import (
     LocationDetails,
     new_record,
@@ -124,11 +126,11 @@ async def start_restore(
     selection = restoring.select(catalog)
     details.ids = await assign_ids(selection, {}, partial(services.ids.allocate, catalog))
     details.indexes = list(moved_indexes(selection, details.ids).items())
+    restoring.check_zones(selection)
     if details.applies_configuration:
-        policy, schedules = restoring.restore.configuration
-        if not details.skips_unmatched_localities:
-            services.admin.control.check_localities(policy, {*selection.made, *selection.standing})
-        details.schedules = await prepare_schedules(session, archive, schedules)
+        details.schedules = await prepare_schedules(
+            session, archive, restoring.restore.configuration.schedules
+        )
     record = await new_record(services, JobType.RESTORE, description, owner_of(session))
 
     async def create(txn: Txn) -> None:
@@ -179,6 +181,38 @@ class _RestoreRun:
         self._details.request.select(selection, self._target)
         return selection
 
+    def _zones(self, selection: Selection, ids: Mapping[int, int]) -> PolicyChange:
+        """Return the zones of the created objects. Only a cluster's configuration replaces those of existing ones."""
+        details = self._details
+        ids = {**ids, **selection.standing}
+        if not details.applies_configuration:
+            ids = {old_id: ids[old_id] for old_id in selection.made}
+        return self._session.services.admin.control.restored_zones(
+            self.restore.configuration.policy,
+            ids,
+            with_defaults=details.applies_configuration,
+            skips_unmatched=details.skips_unmatched_localities,
+        )
+
+    def check_zones(self, selection: Selection) -> None:
+        """Raise before any row is copied if the rows cannot be placed as they were."""
+        details = self._details
+        control = self._session.services.admin.control
+        control.check_restorable(
+            self._zones(selection, details.ids), with_defaults=details.applies_configuration
+        )
+        if details.applies_configuration or details.skips_unmatched_localities:
+            return
+        policy = self.restore.configuration.policy
+        for old_id, own_id in selection.standing.items():
+            group = self._source.by_id(old_id)
+            if isinstance(group, TablespaceDesc) and not control.keeps_constraints(policy, old_id, own_id):
+                raise sql_error(
+                    SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+                    f'tablespace "{group.name}" lacks the zone constraints that it has in the backup',
+                    hint="Configure its zone, or restore WITH skip_unmatched_localities.",
+                )
+
     async def run_as_job(self, archive: Archive, claim: Claim) -> None:
         async def finish(block: Block) -> None:
             c = await ddl_context(self._session, block, "RESTORE")
@@ -208,7 +242,6 @@ class _RestoreRun:
             await self._session.transactions.autocommit(finish)
         if self._details.applies_configuration:
             self._session.services.jobs.poll_soon()
-            await self._session.services.admin.control.refresh_policy()
 
     async def _ingest(self, claim: Claim, pages: list[Writes]) -> None:
         at = await claim.fenced_timestamp()
@@ -241,12 +274,7 @@ class _RestoreRun:
     async def _publish(self, block: Block, c: DdlContext, selection: Selection, ids: dict[int, int]) -> None:
         details = self._details
         ids = await bridged(self.restore.publish(c, selection, ids))
+        block.policy_changes += (self._zones(selection, ids),)
         if details.applies_configuration:
-            await self._session.services.admin.control.restore_policy(
-                c.txn,
-                self.restore.configuration.policy,
-                ids,
-                skips_unmatched=details.skips_unmatched_localities,
-            )
             await store_schedules(self._session, c.txn, details.schedules, ids)
         block.catalog_use.set_catalog(c.catalog)

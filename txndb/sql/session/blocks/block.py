@@ -44,6 +44,7 @@ from txndb.sql.session.blocks.snapshot_isolation import HiddenIndexes
 from txndb.sql.session.configuration.settings import Settings, StoredValue
 from txndb.sql.session.notifications import NO_DATABASE, Notification, PendingNotifies
 from txndb.sql.session.shared.abort_causes import AbortCause
+from txndb.sql.session.shared.cluster import PolicyChange
 from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.statistics.cache import BULK_ROWS, TransactionEvents
 from txndb.sql.statistics.summary import Changes, Event
@@ -71,6 +72,7 @@ class SavepointMark(msgspec.Struct, kw_only=True):
     advisory: int
     catalog: Catalog | None
     audited: tuple[str, ...]
+    policy_changes: tuple[PolicyChange, ...]
     deferred: Mark
     pending_notifies: int
     table_events: int
@@ -109,6 +111,7 @@ class Block:
         "locks",
         "open_objects",
         "pending_notifies",
+        "policy_changes",
         "releasing",
         "savepoints",
         "seen_s",
@@ -150,6 +153,8 @@ class Block:
         """The counters of the session's database, until this transaction has been counted as ended."""
         self.audited: tuple[str, ...] = ()
         """Audit lines to log after the commit."""
+        self.policy_changes: tuple[PolicyChange, ...] = ()
+        """The zones and cluster settings that the commit will store."""
         self.savepoints: list[SavepointMark] = []
         self.open_objects = NONE_OPEN  # The descriptors of large objects.
         self.key_changes: KeyChanges | None = (
@@ -240,9 +245,9 @@ class Block:
     def started(self) -> bool:
         """Whether the transaction has run a statement that reads or writes.
 
-        Every such statement fetches the catalog first, so having a catalog shows this and no separate flag is needed.
+        Every such statement fetches the catalog first, or changes the policy, so no separate flag is needed.
         """
-        return self.catalog_use.catalog is not None
+        return self.catalog_use.catalog is not None or bool(self.policy_changes)
 
     def statement_view(self) -> ReadView:
         """Return the view through which a new statement reads: a snapshot under READ COMMITTED and snapshot isolation,
@@ -546,6 +551,7 @@ class Block:
             advisory=self.locks.mark() if self.locks is not None else 0,
             catalog=self.catalog_use.catalog,
             audited=self.audited,
+            policy_changes=self.policy_changes,
             deferred=self.deferred.mark(),
             pending_notifies=len(self.pending_notifies or ()),
             key_changes=self.key_changes.write_count if self.key_changes else 0,
@@ -595,6 +601,7 @@ class Block:
         if self.open_objects is not savepoint.open_objects:
             self.open_objects = after_rollback(self.open_objects, savepoint.open_objects)
         self.audited = savepoint.audited
+        self.policy_changes = savepoint.policy_changes
         if self.key_changes is not None:
             self.key_changes.undo_after(savepoint.key_changes)
         self.deferred.back_to(savepoint.deferred)

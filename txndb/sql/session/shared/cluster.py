@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import NamedTuple, Protocol
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple, Protocol
 
 from txndb.primitives.ids import Timestamp
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.parse.ast.cluster import NodeAction
 from txndb.txn.api import Txn
 
@@ -39,37 +41,75 @@ class Purged(NamedTuple):
     protected_count: int
 
 
+class PolicyChange(NamedTuple):
+    """A change of zones or cluster settings, which a transaction makes when it commits."""
+
+    apply: Callable[[Any], Any]
+    """Maps the cluster's policy to the changed one."""
+    object_ids: Collection[int] = ()
+    """The tables and tablespaces whose zones it sets."""
+    is_copy: bool = False
+    """Whether the zones are those of copied objects, which are taken as they are."""
+
+
+class TableMove(NamedTuple):
+    """A table that has become a partition, or has changed its tablespace. `was` is None if it is new."""
+
+    was: TableDesc | None
+    now: TableDesc
+
+
 class ClusterControl(Protocol):
     """The operations with which SQL statements change cluster settings, zones, nodes and ranges.
 
-    Changes apply at once, outside the session's transaction. Passing None as a value resets it to its default.
+    Changes of nodes and ranges apply at once, outside the session's transaction. Passing None as a value resets it to
+    its default.
     """
 
     def settings(self, name: str = "") -> list[tuple[str, str]]:
         """Return (name, value) for the named setting, or for all settings."""
 
-    async def set_setting(self, name: str, text: str | None) -> None:
-        """Change a cluster setting."""
+    def setting_change(self, name: str, text: str | None) -> PolicyChange:
+        """Check the value of a cluster setting."""
 
-    async def configure_zone(self, table_id: int, options: Mapping[str, str | None]) -> str:
-        """Set a table's replica placement options (its zone), or the cluster's defaults for table id 0.
+    def zone_change(self, table_id: int, options: Mapping[str, str | None]) -> PolicyChange:
+        """Check a table's replica placement options (its zone), or the cluster's defaults for table id 0.
 
-        Empty `options` reset the zone. Return a warning for the client, if there is one.
+        Empty `options` reset the zone.
         """
 
-    def check_localities(self, row: bytes | None, old_ids: Collection[int]) -> None:
-        """Raise 22023 if no node matches a zone in a saved policy row: the default, or that of one of these objects."""
+    def describe_missing_nodes(self, table_id: int, changes: Sequence[PolicyChange]) -> str:
+        """Return a warning if a zone would have more replicas after these changes than there are nodes for."""
 
-    async def restore_policy(
-        self, txn: Txn, row: bytes | None, ids: Mapping[int, int], *, skips_unmatched: bool
-    ) -> None:
-        """Apply the settings and zones of a saved policy row, in `txn`. `ids` maps its objects to this cluster's."""
+    def restored_zones(
+        self,
+        row: bytes | None,
+        ids: Mapping[int, int],
+        *,
+        with_defaults: bool = False,
+        skips_unmatched: bool = False,
+    ) -> PolicyChange:
+        """Return the zones of a saved policy row for the objects in `ids`, which maps them to this cluster's.
 
-    async def restore_zones(self, txn: Txn, row: bytes | None, ids: Mapping[int, int]) -> None:
-        """Like `restore_policy`, but only for the zones of the objects in `ids`."""
+        `with_defaults` adds the default zone and the cluster settings.
+        """
+
+    def check_restorable(self, change: PolicyChange, *, with_defaults: bool) -> None:
+        """Raise 22023 if no node matches a constraint of restored zones, or they do not fit the default zone."""
+
+    def keeps_constraints(self, row: bytes | None, old_id: int, group_id: int) -> bool:
+        """Return whether a tablespace has the constraints that were set for one in a saved policy row."""
+
+    async def write_policy(
+        self, txn: Txn, changes: Sequence[PolicyChange], catalog: Catalog | None, moves: Sequence[TableMove]
+    ) -> bool:
+        """Make the changes in `txn`, and pass zones on to partitions. Return whether anything was written.
+
+        `catalog` is needed if any table or tablespace is concerned. Raise 55000 if a tablespace would override a zone.
+        """
 
     async def refresh_policy(self) -> None:
-        """Try to learn of a restored policy at once, so that the session's next statement sees it."""
+        """Try to learn of a committed policy at once, so that the session's next statement sees it."""
 
     async def alter_node(self, node: int, action: NodeAction) -> None:
         """Start to drain, decommission or recommission a node."""
