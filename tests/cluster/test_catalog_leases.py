@@ -14,11 +14,14 @@ from tests.support.cluster.lease_world import LEASE_US, LeaseWorld, leased
 from txndb.cluster.catalogleases import NodeLeases
 from txndb.cluster.catalogleases.rows import LeaseRow
 from txndb.errors import InternalError, LockTimeoutError, OutcomeUnknownError, RetryError, UnavailableError
+from txndb.errors.retry_causes import RetryCause
 from txndb.primitives.ids import Timestamp
 from txndb.resources.limits import CATALOG_LEASE_GIVE_UP_S
 from txndb.sql.catalog.leases import Age
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import load_catalog
+from txndb.sql.session.blocks.schema_locks import SchemaLocks
+from txndb.sql.session.transactions import ATTEMPTS_MAX
 from txndb.txn.api import ReadView
 
 LEASE_S = LEASE_US / 1e6
@@ -460,6 +463,20 @@ def test_d6_reads_proceed_while_ddl_waits_for_an_idle_transaction(world: LeaseWo
     assert not alter.done()
     world.execute(older, "COMMIT")
     world.finish(alter)
+
+
+def test_wounds_by_an_older_users_lease_renewals_do_not_use_up_the_ddls_attempts(
+    world: LeaseWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def wounded_at_first(self: SchemaLocks, *args: object) -> None:
+        if wounds:
+            raise RetryError(wounds.pop()).with_cause(RetryCause.WOUNDED)
+        await revoke_leases(self, *args)
+
+    wounds = ["an older transaction needed its locks"] * ATTEMPTS_MAX
+    revoke_leases = SchemaLocks.revoke_leases
+    monkeypatch.setattr(SchemaLocks, "revoke_leases", wounded_at_first)
+    assert world.at(1, "ALTER TABLE t ADD COLUMN w INT", "SELECT w FROM t") == [(None,)]
 
 
 def test_lock_timeout_limits_how_long_ddl_waits_for_an_idle_transaction(world: LeaseWorld) -> None:

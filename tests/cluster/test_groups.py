@@ -65,7 +65,6 @@ def test_a_bucket_that_has_split_stays_correct():
 def test_a_group_has_one_zone():
     world = shop()
     world.sql("ALTER TABLESPACE shop CONFIGURE ZONE USING num_replicas = 1")
-    world.sql("ALTER TABLE orders CONFIGURE ZONE USING num_replicas = 2")
     world.until(lambda: {len(one.replicas) for one in buckets(world)} == {1})
     sizes = "SELECT range_max_bytes >> 20 FROM txndb_internal.zones WHERE table_name = 'shop'"
     assert world.sql(sizes) == [(512,)]

@@ -10,8 +10,9 @@ import pytest
 
 from tests.support.cluster.lease_world import NODES, LeaseWorld
 from txndb.errors import LockTimeoutError, QueryCanceledError, SqlError
-from txndb.resources.limits import LOCK_WAIT_US
+from txndb.resources.limits import INTERNAL_LOCK_WAIT_US
 from txndb.sql.session.session import Session
+from txndb.sql.startup import open_maintenance_session
 
 
 @pytest.fixture
@@ -37,16 +38,38 @@ def test_lock_timeout_applies_from_every_gateway(world: LeaseWorld) -> None:
     assert world.at(2, "SELECT v FROM t") == [(11,)]
 
 
-def test_lock_wait_behind_an_idle_transaction_times_out_by_default(world: LeaseWorld) -> None:
+@pytest.mark.parametrize(
+    ("level", "statement"),
+    [
+        ("SERIALIZABLE", "UPDATE t SET v = 0 WHERE k = 1"),
+        ("SERIALIZABLE", "ALTER TABLE t ADD w int"),
+        ("READ COMMITTED", "ALTER TABLE t ADD w int"),
+    ],
+)
+def test_lock_wait_has_no_limit_by_default(world: LeaseWorld, level: str, statement: str) -> None:
     holder, waiter = world.connect(1), world.connect(3)
-    waiter._timeout_us = 2 * LOCK_WAIT_US
+    waiter._timeout_us = 10 * INTERNAL_LOCK_WAIT_US
+    world.execute(waiter, f"SET default_transaction_isolation = '{level}'")
+    world.execute(holder, f"BEGIN ISOLATION LEVEL {level}", "UPDATE t SET v = 11 WHERE k = 1")
+    waiting = world.start(waiter.execute(statement))
+    for _ in range(2):
+        world.wait(35)
+    world.execute(holder, "COMMIT")
+    assert world.finish(waiting).tag.split()[0] == statement.split()[0]
+
+
+def test_the_nodes_own_work_stops_waiting_after_a_minute(world: LeaseWorld) -> None:
+    async def update(_session) -> None:
+        session = await open_maintenance_session(world.node(3).sql.services, "job", search_path="public")
+        await session.execute("UPDATE t SET v = 0 WHERE k = 1")
+
+    holder, waiter = world.connect(1), world.connect(3)
+    waiter._timeout_us = 2 * INTERNAL_LOCK_WAIT_US
     world.execute(holder, "BEGIN", "UPDATE t SET v = 11 WHERE k = 1")
     before_us = world.loop.now_us
     with pytest.raises(LockTimeoutError):
-        world.run(waiter.execute("UPDATE t SET v = 0 WHERE k = 1"), bound_s=2 * LOCK_WAIT_US / 1e6)
-    assert LOCK_WAIT_US <= world.loop.now_us - before_us < LOCK_WAIT_US + 1_000_000
-    world.execute(holder, "COMMIT")
-    assert world.at(2, "SELECT v FROM t") == [(11,)]
+        world.run(waiter.run(update), bound_s=2 * INTERNAL_LOCK_WAIT_US / 1e6)
+    assert INTERNAL_LOCK_WAIT_US <= world.loop.now_us - before_us < INTERNAL_LOCK_WAIT_US + 1_000_000
 
 
 def test_m7_statement_timeout_does_not_interrupt_a_commit_in_flight(world: LeaseWorld) -> None:

@@ -218,7 +218,8 @@ def test_number_of_unauthenticated_connections_is_limited(small: str) -> None:
 def test_client_that_does_not_read_its_result_loses_its_locks(small: str, client: psycopg.Connection) -> None:
     """A client that stops reading its result is disconnected, which releases its locks.
 
-    The node disconnects it once its socket buffers have stayed full for longer than the `unread` limit.
+    The node disconnects it once its socket buffers have stayed full for longer than the `unread` limit, and
+    another session waits for it.
     """
     (sock,) = _sockets(small, 1)
     with sock:
@@ -234,6 +235,16 @@ def test_client_that_does_not_read_its_result_loses_its_locks(small: str, client
         client.execute("SET lock_timeout = '20s'")
         client.execute("UPDATE t SET v = 'v' WHERE k = 1")
         assert client.execute("SELECT v FROM t WHERE k = 1").fetchone() == ("v",)
+
+
+def test_slow_reader_that_blocks_nobody_keeps_its_connection(small: str, client: psycopg.Connection) -> None:
+    with psycopg.connect(small) as slow:
+        slow.execute("UPDATE t SET v = 'v' WHERE k = 2")
+        with slow.cursor().copy(
+            "COPY (SELECT repeat('x', 10000) FROM generate_series(1, 5000)) TO STDOUT"
+        ) as copy:
+            client.execute("SELECT pg_sleep(1)")  # The pause is the subject: it outlasts the limit `unread`.
+            assert sum(1 for _ in copy) == 5000
 
 
 def test_command_line_set_flag_provides_the_default_of_a_session_parameter(

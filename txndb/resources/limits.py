@@ -114,8 +114,8 @@ DEADLOCK_TIMEOUT_US: Final = 1_000_000
 """The default of `deadlock_timeout`: how long a transaction waits for a younger one's lock before it aborts that one
 (K9).
 """
-LOCK_WAIT_US: Final = 60_000_000
-"""A request waits this long for a lock, unless the node's options or the session's `lock_timeout` say otherwise."""
+INTERNAL_LOCK_WAIT_US: Final = 60_000_000
+"""How long the node's own work waits for a lock if `lock_wait` sets no limit. Users may be queued behind it."""
 PARKED_US: Final = 10_000_000
 """How long a request may wait at a leaseholder for anything other than a lock.
 
@@ -186,7 +186,7 @@ have not yet identified themselves.
 STARTUP_US: Final = 60_000_000
 """The time allowed from accepting a connection to the end of its startup."""
 UNREAD_US: Final = 300_000_000
-"""A client that leaves its result unread for this long is disconnected, and loses its session and locks."""
+"""A client that leaves its result unread for this long is disconnected if it blocks another session."""
 PREPARED_STATEMENTS_MAX: Final = 10_000
 MESSAGE_BYTES_MAX: Final = 64 * 1024 * 1024
 FRAME_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -247,8 +247,8 @@ class NodeLimits(msgspec.Struct, frozen=True):
     """The memory for all statements of the node together."""
     columnar_bytes: int = 8 * 1024**3
     """The size of all columnar copies before compression, or 0 for none."""
-    lock_wait_us: int = LOCK_WAIT_US
-    """The lock timeout, or 0 for no limit."""
+    lock_wait_us: int = 0
+    """The lock timeout of sessions without `lock_timeout`, or 0 for no limit."""
     versions_us: int = GC_TTL_US
     """How long an old version stays readable. Each range uses its leader's value."""
     backup_hold_us: int = 26 * 3600 * 1_000_000
@@ -274,6 +274,11 @@ class NodeLimits(msgspec.Struct, frozen=True):
     """A replication slot that has had no reader for this long is invalidated."""
     worker_processes: int = 8
     """The most processes that do bulk work for the node. It also leaves one core free, and 0 turns them off."""
+
+    @property
+    def internal_lock_wait_us(self) -> int:
+        """The lock timeout of the node's own work, which always has one."""
+        return self.lock_wait_us or INTERNAL_LOCK_WAIT_US
 
 
 CEILINGS: Final = {

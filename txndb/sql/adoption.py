@@ -250,7 +250,7 @@ async def _resume(session: Session, claim: Claim, upgrade: Work) -> None:
             case JobType.SCHEMA_CHANGE:
                 details = await jobs.read_details(claim.id, concurrent_index.IndexBuildDetails)
                 await concurrent_index.build_indexes(
-                    session, claim, details, session.services.kv.limits.lock_wait_us
+                    session, claim, details, session.services.kv.limits.internal_lock_wait_us
                 )
             case JobType.UPGRADE:
                 await upgrade(session.services, claim)

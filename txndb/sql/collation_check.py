@@ -140,6 +140,8 @@ class CollationCheck:
             block.catalog_use.set_catalog(c.catalog)
 
         try:
-            await session.transactions.autocommit(store, lock_wait_us=self._services.kv.limits.lock_wait_us)
+            await session.transactions.autocommit(
+                store, lock_wait_us=self._services.kv.limits.internal_lock_wait_us
+            )
         finally:
             await session.close()

@@ -154,7 +154,7 @@ async def sweep_removed_nodes(
 async def open_maintenance_session(
     services: SqlServices, name: str, role_id: int = ROOT_ROLE_ID, database_id: int = 0, search_path: str = ""
 ) -> Session:
-    """Open a session for the node's own work, to which no login restrictions and no timeouts apply."""
+    """Open a session for the node's own work, to which no login restrictions and no timeouts of users apply."""
     with reading(services, None) as block:
         catalog = (await block.catalog_use.tracking_catalog()).tracking(None)
     role = catalog.by_id(role_id) or catalog.by_id(ROOT_ROLE_ID)
@@ -170,7 +170,7 @@ async def open_maintenance_session(
     }
     options |= {"application_name": name, "search_path": search_path}
     session = _new_session(services, catalog, role, database, options)
-    session.backend_status.is_internal = True
+    session.context.info.is_internal = True
     return session
 
 

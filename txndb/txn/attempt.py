@@ -74,7 +74,7 @@ class Attempt:
         self.footprint = LockFootprint()
         self.lock_memory: Reservation | None = None
         self.bounds = TimestampBounds()
-        self.waits = LockWaits(limits.lock_wait_us)
+        self.waits = LockWaits(limits.internal_lock_wait_us)
         self.yielding = YieldState(self.waits)
         self.upgrades = upgrades
         self.wound: api.Wounded | None = None

@@ -125,7 +125,7 @@ async def _correct_in_session(
         await paths.verify(outdated)
         await session.transactions.autocommit(
             partial(ddl_in, session, node, source, perform=correct),
-            lock_wait_us=services.kv.limits.lock_wait_us,
+            lock_wait_us=services.kv.limits.internal_lock_wait_us,
         )
 
     try:

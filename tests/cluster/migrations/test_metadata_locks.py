@@ -1,6 +1,7 @@
 """Migrations and no-wound transactions wait for each other, and neither aborts the other (rules Y5, Y6 and Y8)."""
 
 import pytest
+from msgspec.structs import replace
 
 from tests.support.cluster.clients import OK, WAITS, Client
 from tests.support.cluster.lease_world import leased
@@ -213,8 +214,14 @@ def test_lock_timeout_applies_to_both_sides(world):
     assert writer.send(WRITE) == "55P03"
 
 
+def set_node_limit(world):
+    for node in map(world.node, (1, 2, 3)):
+        node.limits = replace(node.limits, lock_wait_us=60_000_000)
+
+
 @pytest.mark.parametrize("statement", [ADD_COLUMN, INDEX])
 def test_migration_that_reaches_the_nodes_limit_wounds_younger_users(world, statement):
+    set_node_limit(world)
     migration = Client(world, 1, "BEGIN", "SELECT 1")
     writer = Client(world, 2, "BEGIN", WRITE)
     assert migration.send(statement, "COMMIT", within_s=59) == WAITS
@@ -223,6 +230,7 @@ def test_migration_that_reaches_the_nodes_limit_wounds_younger_users(world, stat
 
 
 def test_nodes_limit_counts_only_the_time_in_which_the_migration_is_idle(world):
+    set_node_limit(world)
     migration, writer, second = Client(world, 1, "BEGIN", INDEX), Client(world, 2), Client(world, 3)
     migration.send("SELECT pg_sleep(65)")
     assert second.send(ADD_COLUMN) == WAITS

@@ -275,7 +275,8 @@ class AnnouncedLocks:
 
     async def _wait(self, waiter: Waiter, lock_timeout_us: int) -> None:
         node = self._node
-        left_us = lock_timeout_us or node.limits.lock_wait_us
+        own = node.transactions.get(waiter.user.attempt)
+        left_us = lock_timeout_us or (node.limits.lock_wait_us if own is None else own.waits.timeout_us)
         is_limited = left_us > 0
         while obstacles := [lock for lock, _ in self._obstacles(waiter)]:
             if (attempt := node.transactions.get(waiter.user.attempt)) is not None:

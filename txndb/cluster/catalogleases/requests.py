@@ -157,7 +157,7 @@ class LockRequests:
             raise LockTimeoutError("could not obtain lock")
         if 0 < lock_timeout_us <= waited_us:
             raise LockTimeoutError(detail="It waited for transactions that use what it locks or changes.")
-        return not lock_timeout_us and 0 < self._node.limits.lock_wait_us <= waited_us
+        return not lock_timeout_us and 0 < lock.txn.waits.timeout_us <= waited_us
 
     async def _ask_all(self, lock: OwnLock, heard_us: dict[NodeId, int]) -> dict[NodeId, LockUsers]:
         """Announce a lock, and return the replies that arrive in time. Note their time in `heard_us`."""

@@ -255,6 +255,12 @@ class PgConnection:
         self.stream.limit_unread()
         self.close_when_idle()
 
+    async def blocks_others(self) -> bool:
+        """Return whether another session waits for this one. A walsender keeps its slot from any other reader."""
+        return (
+            self._session is None or self._is_walsender or await self._session.backend_status.blocks_others()
+        )
+
     def before_wait(self) -> None:
         """Prepare to wait for the client's next message: deliver pending NOTIFY messages, and close the connection if
         asked to.

@@ -7,7 +7,6 @@ from typing import Final
 
 from txndb.errors import PLAN_CHANGED, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.host import platform
 from txndb.host.silence import keep_probing
 from txndb.pgwire import backend
 from txndb.pgwire.options import PROTOCOL_OPTION_PREFIX, ignored_options, startup_settings
@@ -37,12 +36,6 @@ BASE_PARAMETERS: Final = {
 }
 """The parameters that PostgreSQL reports at start-up. The session's own values override them."""
 
-_UNSENT_MS: Final = 300_000
-"""TCP_USER_TIMEOUT for client sockets, which disconnects a client that has stopped reading.
-
-The node's own `unread` limit cannot detect such a client if the whole response fits in the kernel's buffers.
-"""
-
 
 def tune_socket(sock: socket.socket | None) -> None:
     """Disable Nagle's algorithm and enable detection of dead clients. Sockets other than TCP are left alone."""
@@ -50,7 +43,6 @@ def tune_socket(sock: socket.socket | None) -> None:
         return
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     keep_probing(sock, unanswered_max=6)
-    platform.set_tcp_option(sock, "TCP_USER_TIMEOUT", _UNSENT_MS)
 
 
 def too_many_clients() -> TxndbError:

@@ -5,7 +5,7 @@
 Invariants:
 1. Reading from the socket pauses while more than QUEUE_BYTES_MAX bytes or QUEUE_MESSAGES_MAX messages are queued.
 2. When the socket's write buffer is full, `drain` waits for the client to read. A client that does not do so within
-   `unread_us` is disconnected.
+   `unread_us` is disconnected as soon as it blocks another session.
 3. After the connection is lost, every wait ends with `GoneError`.
 4. The connection counts as lost if the client's machine stops responding (`txndb.host.silence`), even while reading is
    paused.
@@ -45,6 +45,8 @@ are merged, so QUEUE_MESSAGES_MAX does not bound how many are parsed at once.
 OUT_BYTES_FLUSH: Final = 64 * 1024
 """Rows and COPY data are sent once this many bytes of them have accumulated."""
 QUEUE_BYTES_MAX: Final = 1024 * 1024
+BLOCKER_CHECK_S: Final = 5.0
+"""How often the node looks whether a client that has exceeded `unread_us` blocks anybody."""
 TERMINATED_UNREAD_S: Final = 1.0
 """How long the client of a terminated session may leave its responses unread."""
 
@@ -72,6 +74,9 @@ class StreamConsumer(Protocol):
         """Called when messages arrive. Return True if the fast path has taken them, so the connection's task need not
         be woken.
         """
+
+    async def blocks_others(self) -> bool:
+        """Return whether a client that does not read is keeping others from their work."""
 
     def before_wait(self) -> None:
         """Called before each wait for a message. It raises `GoneError` to end the connection."""
@@ -110,6 +115,7 @@ class PgStream(asyncio.Protocol):
         self._input_charge: Charge | None = None
         self._output_charge: Charge | None = None
         self._unread_s = limits.unread_us / 1e6
+        self._is_terminated = False
         self._unread_timeout: asyncio.Timeout | None = None
 
     def count_buffers_in(self, holdings: Holdings) -> None:
@@ -343,28 +349,37 @@ class PgStream(asyncio.Protocol):
 
     def limit_unread(self) -> None:
         """Stop waiting for a client that does not read, because its session has to end."""
+        self._is_terminated = True
         self._unread_s = min(self._unread_s, TERMINATED_UNREAD_S)
         timeout = self._unread_timeout
         if timeout is not None and not timeout.expired():
             timeout.reschedule(self._loop.time() + self._unread_s)
 
     async def drain(self) -> None:
-        """Wait until the client has read enough. Disconnect it if it leaves the response unread for too long."""
+        """Wait until the client has read enough. Disconnect it if it takes too long, and others wait for it."""
+        wait_s = self._unread_s
+        while not await self._drains_within(wait_s):
+            if self._is_terminated or (await self._consumer.blocks_others() and self.writing_paused):
+                log.warning(
+                    "connection %d: disconnecting a client that stopped reading its results",
+                    self._consumer.process_id,
+                )
+                assert self._transport is not None
+                self._transport.abort()
+                raise GoneError
+            wait_s = min(self._unread_s, BLOCKER_CHECK_S)
+        if self.gone:
+            raise GoneError
+
+    async def _drains_within(self, wait_s: float) -> bool:
         try:
-            async with asyncio.timeout(self._unread_s) as self._unread_timeout:
+            async with asyncio.timeout(wait_s) as self._unread_timeout:
                 while self.writing_paused and not self.gone:
                     self._drained = self._loop.create_future()
                     await self._drained
                     self._drained = None
         except TimeoutError:
-            log.warning(
-                "connection %d: disconnecting a client that stopped reading its results",
-                self._consumer.process_id,
-            )
-            assert self._transport is not None
-            self._transport.abort()
-            raise GoneError from None
+            return False
         finally:
             self._unread_timeout = None
-        if self.gone:
-            raise GoneError
+        return True

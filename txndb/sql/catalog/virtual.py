@@ -291,6 +291,8 @@ class SessionInfo(msgspec.Struct):
     """The services of the running session, or None if this object only serves to bind stored definitions."""
     slots: dict[str, SlotUse] = {}
     """The replication slots that the session has claimed, by name."""
+    is_internal: bool = False
+    """Whether the session does the node's own work."""
     lock_wait_us: int = 0
     """How long the running statement has waited for advisory and metadata locks. Leaseholders time waits for rows."""
 

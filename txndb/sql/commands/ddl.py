@@ -59,7 +59,7 @@ async def run_ddl_statement(
         return await _ddl_in_block(session, node, source, block, params)
     # An older transaction that uses a changed object may wound the DDL each time it renews its lease. All those
     # retries together count as one lock wait.
-    wait_us = session.context.timeouts.lock_us or session.services.kv.limits.lock_wait_us
+    wait_us = session.context.lock_wait_us
     if isinstance(node, ast.CreateIndex | ast.Reindex) and node.concurrently:
         return await _build_as_job(session, node, source, wait_us)
     outcome = await session.transactions.autocommit(

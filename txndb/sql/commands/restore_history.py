@@ -49,8 +49,7 @@ async def run(
         await ddl_in(session, node, source, block, perform=partial(restore, block))
 
     try:
-        wait_us = session.context.timeouts.lock_us or services.kv.limits.lock_wait_us
-        await session.transactions.autocommit(in_transaction, lock_wait_us=wait_us)
+        await session.transactions.autocommit(in_transaction, lock_wait_us=session.context.lock_wait_us)
     except SnapshotTooOldError as error:
         hint = "The cluster no longer has the data of that time. Restore it from a backup."
         raise sql_error(error.code, error.message, hint=hint) from None

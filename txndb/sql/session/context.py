@@ -120,6 +120,14 @@ class SessionContext:
         """Return an account for rows that a cursor, a portal or a function holds."""
         return LastingAccount(self.results)
 
+    @property
+    def lock_wait_us(self) -> int:
+        """How long a statement may wait for a lock, or 0 for no limit."""
+        limits = self.services.kv.limits
+        return self.timeouts.lock_us or (
+            limits.internal_lock_wait_us if self.info.is_internal else limits.lock_wait_us
+        )
+
     def check_database(self, catalog: Catalog) -> None:
         """Raise 3D000 if the session's database has been dropped. `catalog` may instead be older than the database."""
         database_id = self.info.database_id

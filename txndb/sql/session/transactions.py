@@ -13,6 +13,7 @@ Invariants:
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -26,6 +27,7 @@ from txndb.errors import (
     RetryError,
     TxndbError,
 )
+from txndb.errors.retry_causes import RetryCause
 from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.leases import Age
 from txndb.sql.executor.constraints.pending_checks import run_deferred_checks
@@ -442,7 +444,8 @@ class Transactions:
         self.inherited_age = None
         deadline = RetryDeadline(lock_wait_us)
         mark = StatementMark(self.context)
-        for number in range(1, ATTEMPTS_MAX + 1):
+        failure_count = 0
+        for number in itertools.count(1):
             block = self.new_block(read_only=read_only, age=age)
             block.catalog_use.must_be_newest = number > 1
             if block.txn is not None:
@@ -457,7 +460,9 @@ class Transactions:
                 await mark.undo()
                 # The frames would hold the rows read and written until a late garbage collection.
                 clear_frames(error.__traceback__)
-                if number == ATTEMPTS_MAX:
+                # DDL waits for an older user by being wounded whenever that user's node renews its lease (rule D6).
+                failure_count += not (error.cause is RetryCause.WOUNDED and block.catalog_use.own_ddl)
+                if failure_count == ATTEMPTS_MAX:
                     raise
                 self.context.services.statements.retry_count += 1
         raise AssertionError("unreachable")

@@ -200,7 +200,12 @@ class Block:
         """
         self.catalog_use.lock_wait_us = lock_wait_us
         if self.txn is not None:
-            self.txn.waits.timeout_us = lock_wait_us or self.services.kv.limits.lock_wait_us
+            limits = self.services.kv.limits
+            session = self.catalog_use.session
+            is_internal = session is None or session.is_internal
+            self.txn.waits.timeout_us = lock_wait_us or (
+                limits.internal_lock_wait_us if is_internal else limits.lock_wait_us
+            )
             self.txn.waits.grace_us = grace_us
 
     def forbid_yield(self) -> None:

@@ -58,7 +58,6 @@ class BackendStatus:
         self._warned_us = 0
         self._warnings: list[str] = []
         """The warnings that the caller has had about the statement that began at `_warned_us`."""
-        self.is_internal = False
         self.is_walsender = False
         self.slot_snapshots: dict[str, int] = {}
         """The snapshot that CREATE_REPLICATION_SLOT has exported, until the next replication command."""
@@ -129,7 +128,7 @@ class BackendStatus:
             snapshots=self.shared_snapshots(),
             slots=info.slots,
             is_walsender=self.is_walsender,
-            is_internal=self.is_internal,
+            is_internal=info.is_internal,
             awaits_catalog=guard.awaits_lease,
         )
         if block is not None and (txn := block.txn) is not None:
@@ -148,6 +147,13 @@ class BackendStatus:
         elif block is not None:
             report.transaction_us = block.time_us + UNIX_EPOCH_US if block.time_us else guard.began_us
         return report
+
+    async def blocks_others(self) -> bool:
+        """Return whether a session on any node is waiting for this one."""
+        if not self._transactions.holds_locks():
+            return False
+        waits = (await self._context.services.sessions.survey()).waits()
+        return any(self.process_id in blockers for blockers in waits.values())
 
     def shared_snapshots(self) -> dict[str, int]:
         """Return the snapshots that the open transaction has exported or imported."""

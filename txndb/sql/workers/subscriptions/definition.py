@@ -40,7 +40,7 @@ async def run_ddl_step(
 
     if block is not None:
         return await work(block)
-    wait_us = session.context.timeouts.lock_us or session.services.kv.limits.lock_wait_us
+    wait_us = session.context.lock_wait_us
     return await session.transactions.autocommit(work, lock_wait_us=wait_us)
 
 
