@@ -78,7 +78,8 @@ def test_template_copy_renumbers_values():
 
 WITH_FUNCTIONS = """
     CREATE TABLE t (c regclass PRIMARY KEY); CREATE TABLE offsets AS SELECT 1 AS n;
-    CREATE FUNCTION shifted(c regclass) RETURNS int8 IMMUTABLE LANGUAGE sql AS 'SELECT c::oid::int8 + n FROM offsets';
+    CREATE FUNCTION shifted(c regclass) RETURNS int8 IMMUTABLE LANGUAGE sql
+        AS 'SELECT c::oid::int8 + n FROM public.offsets';
     CREATE UNIQUE INDEX by_function ON t (shifted(c)); INSERT INTO t VALUES ('t')"""
 BY_FUNCTION = "SELECT c::text FROM t WHERE shifted(c) = 't'::regclass::oid::int8 + 1"
 IS_VALID = "SELECT indisvalid FROM pg_index WHERE indexrelid = 'by_function'::regclass"
@@ -91,6 +92,11 @@ def test_copied_index_on_a_users_function_is_rebuilt_or_left_invalid(can_run):
         source = await db.session()
         assert not (await outcome(source, WITH_FUNCTIONS)).error
         if not can_run:
+            await source.execute("DROP TABLE offsets")
+            assert (await error_of(source, "CREATE DATABASE x TEMPLATE defaultdb")).code == "42P01"
+            await source.execute("DROP INDEX by_function")
+            await source.execute("CREATE TABLE offsets AS SELECT 1 AS n")
+            await source.execute("CREATE INDEX by_function ON t (shifted(c))")
             await source.execute("DROP TABLE offsets")
         await source.execute("CREATE DATABASE x TEMPLATE defaultdb")
         assert (await outcome(source, "SELECT current_database()")).rows == [["defaultdb"]]

@@ -4,6 +4,7 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.pg_cron import AS_ALICE, cluster_with_cron, next_outcome, rows_when_any, sqlstate_of
+from txndb.sql.backup.cron_jobs import ACTIVATE
 
 LOGGING_JOB = "SELECT cron.schedule('j', '2 seconds', 'INSERT INTO log VALUES (current_user)')"
 
@@ -131,14 +132,24 @@ def test_members_are_dropped_only_with_the_extension():
     [
         "CREATE DATABASE copy TEMPLATE defaultdb",
         "RESTORE DATABASE defaultdb FROM 'b' WITH new_db_name = 'copy'",
+        "RESTORE DATABASE defaultdb AS OF SYSTEM TIME '-1ms' WITH new_db_name = 'copy'",
     ],
-    ids=["template", "restore"],
+    ids=["template", "restore", "history"],
 )
 def test_copy_of_the_database_runs_no_job_until_that_is_confirmed(copy):
     world = cluster_with_cron()
     world.at(1, AS_ALICE, LOGGING_JOB)
+    world.at(1, "SELECT cron.schedule_in_database('off', '1 second', 'SELECT 1', NULL, active := false)")
     world.at(1, "BACKUP DATABASE defaultdb INTO 'b'")
     world.execute(world.connect(1, "postgres"), copy)
+    in_copy = world.connect(1, "copy")
+    world.execute(in_copy, "DELETE FROM cron.job_run_details")
+    world.wait(5)
+    assert world.execute(in_copy, "SELECT count(*) FROM cron.job_run_details") == [(0,)]
+    assert world.execute(in_copy, ACTIVATE, "SELECT active FROM cron.job ORDER BY jobid") == [
+        (True,),
+        (False,),
+    ]
     status, message = next_outcome(world, database="copy")
     assert status == "failed" and "has been copied or renamed" in message
     world.execute(world.connect(1, "copy"), "UPDATE cron.job SET database = 'copy'")
@@ -147,7 +158,7 @@ def test_copy_of_the_database_runs_no_job_until_that_is_confirmed(copy):
         world.execute(world.connect(1, "postgres"), "CREATE EXTENSION pg_cron")
 
 
-def test_jobs_run_after_a_restore_into_another_cluster():
+def test_restored_jobs_run_once_they_are_activated():
     world = cluster_with_cron()
     world.at(1, AS_ALICE, "SELECT cron.schedule('1 second', 'INSERT INTO log SELECT user FROM pg_sleep(3)')")
     rows_when_any(world, "SHOW JOBS")
@@ -156,6 +167,9 @@ def test_jobs_run_after_a_restore_into_another_cluster():
     world = LeaseWorld(started=1, machines=1, seed=2)
     world.hosts[0].shared.buckets.update(buckets)
     world.at(1, "CREATE ROLE takes_an_id", "RESTORE FROM 'b'")
+    world.wait(10)
+    assert world.at(1, "SELECT active, (SELECT count(*) FROM log) FROM cron.job") == [(False, 0)]
+    world.at(1, ACTIVATE)
     assert rows_when_any(world, "SELECT DISTINCT * FROM log") == [("alice",)]
     assert world.at(1, "SELECT status FROM cron.job_run_details WHERE runid = 1") == [("failed",)]
     assert sqlstate_of(world, "DROP TABLE cron.job") == "2BP01"

@@ -69,6 +69,9 @@ def test_dump_restores_jobs_history_and_grants(tmp_path):
         node_url = cluster.nodes[0].url
         url = client.restored(node_url, "first", script)
         dump = client.run("pg_dump", url)
+        assert (
+            b"job_schedule" not in dump
+        )  # So a loaded job's next time is computed afresh, and is never overdue.
         assert b"CREATE TABLE" not in dump and b"CREATE FUNCTION" not in dump
         expected = client.run("psql", url, "-XAtc", state)
         client.run("psql", url, "-Xqc", "DROP EXTENSION pg_cron")

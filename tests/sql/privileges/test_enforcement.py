@@ -311,3 +311,10 @@ def test_objects_of_another_database_are_not_accessible_by_oid(root, ann, connec
     for call in (f"pg_get_viewdef({w})", f"pg_get_functiondef({f})", f"col_description({w}, 1)"):
         assert rows(ann, f"SELECT {call}") == [(None,)]
     assert error(ann, f"SELECT setval({s}, 9)").sqlstate == "42P01"
+
+
+def test_revoke_names_the_grantor_whose_grant_is_missing(root):
+    notices = []
+    root.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+    root.execute("REVOKE keeper FROM ann")
+    assert notices == ['role "ann" has not been granted membership in role "keeper" by role "root"']

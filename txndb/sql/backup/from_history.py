@@ -17,6 +17,7 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.backup import refill
 from txndb.sql.backup.changed_functions import follow_changed_domains
+from txndb.sql.backup.cron_jobs import deactivate_cron_jobs
 from txndb.sql.backup.dependent_statements import statement_to_join
 from txndb.sql.backup.in_database import run_in_database
 from txndb.sql.backup.latest_privileges import LatestPrivileges
@@ -92,6 +93,7 @@ async def restore_from_history(c: DdlContext, request: RestoreRequest, view: Sna
     for table in emptied:
         await refill.validate_foreign_keys(c, c.current(table))
         await refill.advance_sequences(c, keeper, past, table)
+    await deactivate_cron_jobs(c, [table.id for table in emptied])
     must_allow_results(c, before)
     new_ids = {old_id: ids[old_id] for old_id in selection.made}
     dropped = [table for table in selection.single_tables if selection.survivor(table) is None]

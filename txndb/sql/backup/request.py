@@ -25,11 +25,13 @@ class RestoreRequest(NamedTuple):
     new_table_name: str
     into_db: str
     skip_missing_foreign_keys: bool
+    skip_failed_indexes: bool = False
 
     def select(
         self, selection: Selection, held: BackupTarget | None, except_ids: Collection[int] = ()
     ) -> None:
         """Fill `selection`. `held` is what the backup holds, or None if the source is the history."""
+        selection.skips_failed_indexes = self.skip_failed_indexes
         self._check_new_name("new_db_name", self.new_db_name)
         self._check_new_name("new_table_name", self.new_table_name)
         if self.target.kind == "TABLE" or (self.target.kind == "CLUSTER" and held and held.tables):

@@ -21,6 +21,8 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.backup.archive import CATALOG_INDEX, Archive, Manifest, decode_page
 from txndb.sql.backup.changed_functions import follow_changed_functions
 from txndb.sql.backup.configuration import Configuration
+from txndb.sql.backup.cron_jobs import deactivate_cron_jobs
+from txndb.sql.backup.existing_roles import update_existing_roles
 from txndb.sql.backup.outer_keys import validate_outer_keys
 from txndb.sql.backup.selection import Selection
 from txndb.sql.backup.stored_ids import large_object_roles, renumber_columns, renumber_large_objects
@@ -164,14 +166,15 @@ async def publish_objects(
     for role_id in await large_object_roles(c.txn, selection, {**new_ids, **selection.standing}):
         selection.add_role(role_id)
     ids = await assign_ids(selection, new_ids, c.new_storage_ids) | selection.standing
-    c.apply(selection.changed)
     for old_id, counter in counters.items():
         c.txn.put(sequence_key(ids[old_id]), counter)
     await create_objects(c, selection, ids, min_rowid)
+    update_existing_roles(c, selection.existing_roles, ids)
     for _, restored in c.catalog.changes_since(before):
         if isinstance(restored, TableDesc):
             await _check_collated_keys(c, restored)
     await renumber_columns(c, selection, ids)
+    await deactivate_cron_jobs(c, [ids[old_id] for old_id in selection.made])
     await renumber_large_objects(c.txn, selection, ids)
     await follow_changed_functions(c, selection.source, ids, selection.single_tables)
     follow_function_bodies(c, before)

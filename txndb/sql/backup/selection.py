@@ -1,7 +1,7 @@
 """Decides which objects of a backup or template are created, and for which ones an existing object is used instead.
 
 Nothing is overwritten. A database must be new or empty, and a table's name must be free. A schema, type, function or
-sequence that a table needs is created unless one of that name exists. Roles and tablespaces are matched by
+sequence that a table needs is created unless a trusted role has one of that name. Roles and tablespaces are matched by
 name. If the source is the cluster's own history, an object that still exists is found by its id, also after a rename.
 """
 
@@ -17,6 +17,7 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.backup.new_names import NewNames
 from txndb.sql.bridge import yield_point
+from txndb.sql.catalog.acl.checker import AclChecker, role_name
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.dependencies import referenced_ids, with_definitions
 from txndb.sql.catalog.descriptors import (
@@ -29,6 +30,7 @@ from txndb.sql.catalog.descriptors import (
     FunctionDesc,
     RoleDesc,
     SchemaDesc,
+    SchemaObject,
     SearchDesc,
     SequenceDesc,
     SubscriptionDesc,
@@ -70,8 +72,10 @@ class Selection:
         """For each object of the backup that the cluster already has, such as a role of the same name: its id in the
         backup, mapped to its id in the cluster.
         """
-        self.changed: list[Descriptor] = []
-        """The existing descriptors that the restore changes."""
+        self.existing_roles: list[RoleDesc] = []
+        """The roles of the backup whose namesakes in the cluster the restore changes."""
+        self.skips_failed_indexes = False
+        """Whether a unique index that cannot be rebuilt stays invalid, instead of failing the restore."""
         self.outer_keys: list[tuple[int, str]] = []
         """The foreign keys to existing tables, each as its table's old id and its name. They must be validated."""
         self.single_tables: list[TableDesc] = []
@@ -89,13 +93,13 @@ class Selection:
         ]
 
     def add_shared_objects(self) -> None:
-        """Add the roles and tablespaces that the cluster lacks, and restore the settings of the other roles."""
+        """Add the roles and tablespaces that the cluster lacks, and note the other roles."""
         self._add_tablespaces(self.source.tablespaces())
         for role in self.source.roles():
-            if (own := self.here.role(role.name)) is None:
+            if self.here.role(role.name) is None:
                 self.made[role.id] = role
             else:
-                self.changed.append(replace(own, settings=role.settings))
+                self.existing_roles.append(role)
 
     def add_named_roles(self) -> None:
         """Add the roles that the restored objects name as owners or grantees, if the cluster lacks them. They are
@@ -315,10 +319,24 @@ class Selection:
             self.made[free.id] = free
             self._add_needs(free, database_id)
             if (own := self._existing_object(free, database_id)) is not None:
+                self._check_namesake(free, own)
                 self.standing[self.made.pop(free.id).id] = own.id
             elif (multirange := self.source.multirange(free.id)) is not None:
                 self.made[multirange.id] = multirange
                 self._add_needs(multirange, database_id)
+
+    def _check_namesake(self, old: Descriptor, own: Descriptor) -> None:
+        """Raise 42710 if the tables would use an untrusted role's object, whose code would run as their writers."""
+        if not isinstance(old, SchemaObject) or not isinstance(own, SchemaObject):
+            return
+        trusted_ids = {self.standing.get(one.owner_id) for one in (old, *self.single_tables)}
+        if own.owner_id not in trusted_ids and not AclChecker(self.here, 0, own.owner_id).superuser:
+            raise sql_error(
+                SqlState.DUPLICATE_OBJECT,
+                f'{own.KIND.name} "{own.name}" already exists, and belongs to role '
+                f'"{role_name(self.here, own.owner_id)}", unlike the one that is restored',
+                hint="Drop it, or give it to the table's owner if you trust it.",
+            )
 
     def id_here(self, one: int) -> int:
         """Map an id of the backup to the cluster's id, or to 0 if the object is still to be created."""

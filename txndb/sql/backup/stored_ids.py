@@ -132,7 +132,12 @@ async def renumber_columns(c: DdlContext, selection: Selection, ids: Mapping[int
         # A user's function may read any of the tables, so it runs when all of them have their final rows.
         for _, rewritten in rewrites:
             for index in _outdated_indexes(rewritten):
-                await _rebuild(c, c.current(rewritten), index.name)
+                await _rebuild(
+                    c,
+                    c.current(rewritten),
+                    index.name,
+                    may_fail=not index.unique or selection.skips_failed_indexes,
+                )
         record_collation_versions(c, before)
 
 
@@ -162,12 +167,18 @@ def _outdated_indexes(table: TableDesc) -> list[IndexDesc]:
     return [index for index in table.indexes if index.valid and not outdated.isdisjoint(index.inputs)]
 
 
-async def _rebuild(c: DdlContext, table: TableDesc, name: str) -> None:
-    """Build an index in its table's database. If that fails, it stays invalid, because the rows matter more."""
+async def _rebuild(c: DdlContext, table: TableDesc, name: str, *, may_fail: bool) -> None:
+    """Build an index in its table's database. If it `may_fail`, it then stays invalid, because the rows matter more."""
     chosen = [index for index in table.indexes if index.name == name]
     build = partial(rebuild_indexes, c, table, chosen)
     if error := await attempt_in_database(c, table.database_id, build, lambda _: True):
         database = c.catalog.descriptors[table.database_id]
+        if not may_fail:  # An invalid unique index would admit duplicates.
+            raise sql_error(
+                error.code,
+                f'unique index "{name}" of database "{database.name}" could not be rebuilt: {error.message}',
+                hint="Remove the cause. RESTORE … WITH skip_failed_indexes leaves the index invalid instead.",
+            )
         message = f'index "{name}" of database "{database.name}" could not be rebuilt, and is invalid'
         hint = "Remove the cause, and run REINDEX."
         warning = sql_error(SqlState.WARNING, message, detail=error.message, hint=hint)

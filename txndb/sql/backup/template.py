@@ -19,6 +19,7 @@ from txndb.encoding.locations import IndexLocation
 from txndb.errors import RetryError
 from txndb.errors.retry_causes import RetryCause
 from txndb.primitives.ids import Timestamp, make_timestamp
+from txndb.sql.backup.cron_jobs import deactivate_cron_jobs
 from txndb.sql.backup.protected_timestamps import protect_until
 from txndb.sql.backup.restore import assign_ids, create_objects, moved_indexes, moved_key
 from txndb.sql.backup.selection import Selection
@@ -57,6 +58,7 @@ async def copy_template(
     await copy_rows(c, SnapshotKeeper(c.kv, template.view, template.database.id, moved), moved)
     await create_objects(c, selection, ids)
     await renumber_columns(c, selection, ids)
+    await deactivate_cron_jobs(c, [ids[old_id] for old_id in selection.made])
     for table in selection.made.values():
         if isinstance(table, TableDesc):
             _copy_statistics(c, statistics, table, ids)

@@ -55,6 +55,7 @@ _OPTIONS: Final[dict[str, tuple[tuple[str, ...], bool]]] = {
     "new_db_name": (("RESTORE DATABASE",), True),
     "new_table_name": (("RESTORE TABLE",), True),
     "cluster_configuration": (("RESTORE CLUSTER",), False),
+    "skip_failed_indexes": (("RESTORE",), False),
     "skip_unmatched_localities": (("RESTORE",), False),
     "into_db": (("RESTORE TABLE",), True),
     "skip_missing_foreign_keys": (("RESTORE TABLE",), False),
@@ -208,6 +209,7 @@ def restore_request(session: Session, node: BackupStatement) -> RestoreRequest:
         new_table_name=options.get("new_table_name") or "",
         into_db=options.get("into_db") or "",
         skip_missing_foreign_keys="skip_missing_foreign_keys" in options,
+        skip_failed_indexes="skip_failed_indexes" in options,
     )
 
 

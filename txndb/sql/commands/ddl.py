@@ -19,6 +19,7 @@ from txndb.sql.commands.prepare import bind_arguments, prepared_query
 from txndb.sql.ddl.context import DdlContext, DdlOutcome
 from txndb.sql.ddl.dispatch import STATEMENTS, run_ddl
 from txndb.sql.ddl.objects.database_users import wait_for_disconnects
+from txndb.sql.ddl.objects.unpublished_rows import refuse_unpublishing
 from txndb.sql.ddl.placement.spans import find_index, split_keys
 from txndb.sql.ddl.relations.indexes import tables_to_reindex
 from txndb.sql.executor.constraints.constraint_queue import run_after_checks
@@ -39,6 +40,7 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.running.past_rows import PastRows, historical_query
 from txndb.sql.session.session import Session
 from txndb.sql.session.shared.redaction import whole_for_log
+from txndb.sql.statistics.summary import Changes
 from txndb.sql.workers import concurrent_index
 from txndb.sql.workers.job_runner import attending, new_record, owner_of, run_or_follow, store_job
 
@@ -211,6 +213,8 @@ async def ddl_in(
             catalog.version != catalog_use.catalog.version
         ):  # A function that it called has moved to a newer version.
             catalog = catalog.rebased(outcome.before, catalog_use.catalog)
+        if written_ids := {table_id for table_id, event in block.table_events if isinstance(event, Changes)}:
+            await refuse_unpublishing(c.txn, catalog_use.catalog, catalog, sorted(written_ids))
         session.services.disk_reserve.check(c, node, catalog_use.catalog, catalog)
         _count_definitions(session, block, catalog)
         if isinstance(node, ast.CreateTable | ast.CreateTableAs) and c.info.temporary:

@@ -65,11 +65,17 @@ class RestoreDetails(LocationDetails, kw_only=True):
     skips_unmatched_localities: bool = False
     schedules: list[Schedule] = []
     """The schedules to create. Their owners still have the ids of the backup."""
+    skip_failed_indexes: bool = False
 
     @property
     def request(self) -> RestoreRequest:
         return RestoreRequest(
-            self.target, self.new_db_name, self.new_table_name, self.into_db, self.skip_missing_foreign_keys
+            self.target,
+            self.new_db_name,
+            self.new_table_name,
+            self.into_db,
+            self.skip_missing_foreign_keys,
+            self.skip_failed_indexes,
         )
 
 

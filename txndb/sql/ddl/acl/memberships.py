@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.catalog.acl.checker import grantor_of, holds_admin
+from txndb.sql.catalog.acl.checker import grantor_of, holds_admin, role_name
 from txndb.sql.catalog.descriptors import DATABASE_OWNER_ID, ROOT_ROLE_ID, Membership, RoleDesc
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.role_names import find_role, must_not_be_reserved
@@ -120,7 +120,10 @@ def _depends_on(c: DdlContext, role: RoleDesc, holder_id: int, source_id: int) -
 def _remove_member(c: DdlContext, role: RoleDesc, member: RoleDesc, grantor_id: int, node: GrantRole) -> None:
     old = _grants_by(c, role, member, grantor_id)
     if not old:
-        c.warn(f'role "{member.name}" is not a member of role "{role.name}"')
+        grantor = role_name(c.catalog, grantor_id)
+        c.warn(
+            f'role "{member.name}" has not been granted membership in role "{role.name}" by role "{grantor}"'
+        )
         return
     kept = [_with_options(one, member, dict(node.options)) for one in old] if node.options else []
     _replace_grants(c, member, old, kept)
