@@ -51,7 +51,7 @@ def test_privileges_are_restored_by_role_name(one, other, tmp_path, target):
     other.execute("CREATE ROLE eve; CREATE ROLE fay; CREATE USER bob PASSWORD 'b'")
     one.execute(f"BACKUP {target} INTO '{tmp_path}'")
     other.execute(f"RESTORE FROM '{tmp_path}'")
-    logins = rows(other, "SELECT usename FROM pg_shadow WHERE passwd IS NOT NULL ORDER BY 1")
+    logins = rows(other, "SELECT rolname FROM pg_authid WHERE rolpassword IS NOT NULL ORDER BY 1")
     assert logins == [("ann",)] * (not target) + [("bob",)]
     for role, count in (("ann", 2), ("bob", 1)):
         other.execute(f"SET ROLE {role}")

@@ -61,3 +61,17 @@ def test_a_unique_index_stays_invalid_only_on_request(one, other, tmp_path):
     assert code(other, f"RESTORE TABLE t FROM '{tmp_path}'") == "42P01"
     other.execute(f"RESTORE TABLE t FROM '{tmp_path}' WITH skip_failed_indexes")
     assert rows(other, "SELECT indisvalid FROM pg_index WHERE indexrelid = 'i'::regclass") == [(False,)]
+
+
+def test_a_copy_from_the_clusters_own_backup_revives_no_grant(one, tmp_path):
+    one.execute("CREATE TABLE t AS SELECT 1 AS k; CREATE ROLE ann; GRANT SELECT ON t TO ann")
+    one.execute(f"BACKUP TABLE t INTO '{tmp_path}'")
+    one.execute("REVOKE SELECT ON t FROM ann; CREATE ROLE bob; GRANT SELECT ON t TO bob")
+    one.execute(
+        "ALTER TABLE t ENABLE ROW LEVEL SECURITY; ALTER TABLE t ADD w bool; CREATE POLICY p ON t USING (w)"
+    )
+    one.execute(f"RESTORE TABLE t FROM '{tmp_path}' WITH new_table_name = 'copied'")
+    assert 'policy "p" is not restored' in "".join(one.notices)
+    assert code(one, "SET ROLE ann; TABLE copied") == "42501"
+    one.execute("SET ROLE bob")
+    assert rows(one, "TABLE copied") == []

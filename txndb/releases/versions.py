@@ -21,11 +21,11 @@ UNANNOUNCED_RELEASE: Final = 22
 class Since:
     """The first cluster version of each feature."""
 
+    INHERITED_ZONES: Final = 23
+    """Existing partitions get their tables' zones, because every node keeps the marks on inherited options."""
     COMPATIBILITY_NONE: Final = 23
     """A role, database or routine may store `none` as its `txndb.compatibility`."""
     CORRECTION_JOBS: Final = 23
     """A job corrects the definitions that were stored with a wrong meaning, and rebuilds their indexes."""
-    INHERITED_ZONES: Final = 23
-    """Existing partitions get their tables' zones, because every node keeps the marks on inherited options."""
     ONE_CATALOG: Final = 23
     """A stored definition may read the former columns of the catalog, and its functions whose columns have changed."""

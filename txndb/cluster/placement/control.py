@@ -104,9 +104,8 @@ class Control:
                     check_tablespaces(before, after, catalog, moves)
             return _check_replica_counts(after)
 
-        if all(
-            one.is_copy for one in changes
-        ):  # Most DDL concerns no zone, and so must not wait for the row.
+        # Most DDL concerns no zone, and so must not wait for the row.
+        if all(wanted.is_copy for wanted in changes):
             (row,) = await self._node.snapshot().get([ROW_KEY])
             stored = self._node.policy if row is None else decode_policy(row)
             if change(stored) == stored:
@@ -231,7 +230,9 @@ def _with_changes(policy: Policy, changes: Iterable[PolicyChange]) -> Policy:
 
 
 def _with_all_inherited(policy: Policy, catalog: Catalog) -> Policy:
-    parent_ids = [one for one in policy.tables if getattr(catalog.descriptors.get(one), "strategy", None)]
+    parent_ids = [
+        table_id for table_id in policy.tables if getattr(catalog.descriptors.get(table_id), "strategy", None)
+    ]
     return with_inherited_zones(policy, catalog, parent_ids)
 
 

@@ -37,7 +37,7 @@ def with_inherited_zones(
             parent = zones.get(table.parent_ids[0], NO_ZONE)
             if table.id in attached_ids:
                 before = replace(
-                    before, inherited=tuple(one for one in before.inherited if one in parent.own)
+                    before, inherited=tuple(name for name in before.inherited if name in parent.own)
                 )
             zones[table.id] = _inheriting(before, parent)
             if not zones[table.id].own:
@@ -75,7 +75,7 @@ def check_tablespaces(before: Policy, after: Policy, catalog: Catalog, moves: It
         if not isinstance(table, TableDesc) or not (table.is_reference or table.group):
             continue
         ids = table.id, table.group.id if table.group else table.id
-        if table.id not in moved_ids and all(before.tables.get(one) == after.tables.get(one) for one in ids):
+        if table.id not in moved_ids and all(before.tables.get(key) == after.tables.get(key) for key in ids):
             continue
         wanted = _own_options(after, table.id)
         hint = "Use ALTER TABLESPACE … CONFIGURE ZONE, or keep the table in pg_default."

@@ -66,10 +66,7 @@ async def restore_from_history(c: DdlContext, request: RestoreRequest, view: Sna
     _check_sources(c, sources, temporary)
     for source in sources:
         _must_own(c, whole.descriptors.get(source.id, source))
-        for name in latest.omitted_policies.get(source.id, ()) if source.id in selection.made else ():
-            c.warn(
-                f'policy "{name}" is not restored, because the latest policies of "{source.name}" do not fit it'
-            )
+    latest.warn_of_policies(c, selection.made)
     await _check_large_objects(c, view, selection)
     _check_destinations(c, selection)
 

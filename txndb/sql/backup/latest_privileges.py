@@ -6,11 +6,13 @@ An object's latest state is the present one, or the last before it was dropped.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from msgspec.structs import replace
 
+from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.acl.historical import has_same_columns, ids_used_by, is_redefined, with_privileges_like
 from txndb.sql.catalog.acl.lists import Owned, with_owner
@@ -20,6 +22,7 @@ from txndb.sql.catalog.large_objects import LargeObjectStore
 from txndb.sql.catalog.renumber import renumbered
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.executor.routine_runtime import routines_of
 from txndb.txn.api import Snapshot
 
 
@@ -31,7 +34,7 @@ class LatestPrivileges:
         self._latest: dict[int, Descriptor] = {}
         self._dropped_at: dict[int, Timestamp] = {}
         self._policies_dropped_at: dict[int, dict[int, Timestamp]] = defaultdict(dict)
-        self.omitted_policies: dict[int, list[str]] = defaultdict(list)
+        self._omitted_policies: dict[int, list[str]] = defaultdict(list)
         """By table id, the names of the latest policies that do not fit the table's earlier definition."""
 
     async def read(self, present: Snapshot, since: Timestamp) -> Catalog:
@@ -45,12 +48,27 @@ class LatestPrivileges:
                     one.id for one in successor.policies
                 }:
                     self._policies_dropped_at[descriptor.id][policy_id] = until
+        return self._with_latest()
+
+    def take_from(self, present: Iterable[Descriptor]) -> Catalog:
+        """Like `read`, for a backup that is older than the history. Only objects that still exist are changed."""
+        self._latest = {descriptor.id: descriptor for descriptor in present}
+        return self._with_latest()
+
+    def warn_of_policies(self, c: DdlContext, restored_ids: Iterable[int]) -> None:
+        for table_id in restored_ids:
+            for name in self._omitted_policies.get(table_id, ()):
+                table = self._past.descriptors[table_id]
+                message = f'policy "{name}" is not restored: the latest policies do not fit "{table.name}"'
+                routines_of(c.env).call_stack.notice("WARNING", sql_error(SqlState.WARNING, message))
+
+    def _with_latest(self) -> Catalog:
         changed: list[Descriptor] = []
         for latest in self._latest.values():
             was = self._past.descriptors.get(latest.id)
             if was is None and isinstance(latest, RoleDesc):
                 changed.append(latest)
-            elif isinstance(was, Owned) and was != latest:
+            elif isinstance(was, Owned) and type(was) is type(latest) and was != latest:
                 changed.append(self._updated(was, latest))
         return self._past.with_changes(changed, ())
 
@@ -112,7 +130,7 @@ class LatestPrivileges:
         kept = []
         for policy in (*latest.policies, *lost):
             if policy in misfits or (is_closed and policy.permissive):
-                self.omitted_policies[was.id].append(policy.name)
+                self._omitted_policies[was.id].append(policy.name)
             else:
                 kept.append(policy)
         return tuple(kept)

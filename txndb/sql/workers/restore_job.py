@@ -16,13 +16,14 @@ from txndb.encoding.locations import IndexLocation
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import make_timestamp
-from txndb.sql.backup.archive import Archive, BackupTarget, Manifest, name_prefix
+from txndb.sql.backup.archive import Archive, Manifest, name_prefix
+from txndb.sql.backup.latest_privileges import LatestPrivileges
 from txndb.sql.backup.request import RestoreRequest
 from txndb.sql.backup.restore import Restore, RestoreCheckpoint, Writes, assign_ids, moved_indexes
 from txndb.sql.backup.selection import Selection
 from txndb.sql.backup.targets import TargetNames
 from txndb.sql.bridge import bridged
-from txndb.sql.catalog.descriptors import TablespaceDesc
+from txndb.sql.catalog.descriptors import DatabaseDesc, TablespaceDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.jobs.claims import Claim
@@ -161,7 +162,7 @@ async def _open(
 ) -> _RestoreRun:
     restore = Restore(archive, chain, details.at)
     source = await restore.read_catalog(session.services.old_formats)
-    return _RestoreRun(session, details, restore, source, chain[-1].target)
+    return _RestoreRun(session, details, restore, source, chain[-1])
 
 
 class _RestoreRun:
@@ -173,17 +174,30 @@ class _RestoreRun:
         details: RestoreDetails,
         restore: Restore,
         source: Catalog,
-        target: BackupTarget,
+        last: Manifest,
     ) -> None:
         self._session = session
         self._kv = session.services.kv
         self._details = details
         self.restore = restore
         self._source = source
-        self._target = target
+        self._target = last.target
+        self._is_own_backup = last.cluster == session.services.admin.cluster_name
+        self._latest = LatestPrivileges(source)
 
     def select(self, here: Catalog) -> Selection:
-        selection = Selection(self._source, here, has_large_objects=self.restore.has_large_objects)
+        source = self._source
+        is_whole_cluster = not (self._details.target.names or self._target.databases or self._target.tables)
+        if self._is_own_backup and not is_whole_cluster:
+            # A database of the same name is an empty one that is filled, and not the original of a copy.
+            originals = [
+                one
+                for one in here.descriptors.values()
+                if self._details.new_db_name or not isinstance(one, DatabaseDesc)
+            ]
+            self._latest = LatestPrivileges(source)
+            source = self._latest.take_from(originals)
+        selection = Selection(source, here, has_large_objects=self.restore.has_large_objects)
         self._details.request.select(selection, self._target)
         return selection
 
@@ -280,6 +294,7 @@ class _RestoreRun:
     async def _publish(self, block: Block, c: DdlContext, selection: Selection, ids: dict[int, int]) -> None:
         details = self._details
         ids = await bridged(self.restore.publish(c, selection, ids))
+        self._latest.warn_of_policies(c, selection.made)
         block.policy_changes += (self._zones(selection, ids),)
         if details.applies_configuration:
             await store_schedules(self._session, c.txn, details.schedules, ids)
