@@ -203,6 +203,8 @@ def limit_row(name):
     value = getattr(NodeLimits(), name)
 
     def show(number):
+        if not number:
+            return code("0")
         return code(
             next(
                 f"{number // size}{unit}" for unit, size in units.items() if not number % size and unit != "d"
