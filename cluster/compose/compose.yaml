@@ -7,8 +7,8 @@
 # This writes the certificate with which Prometheus scrapes the nodes into the current directory:
 #   docker compose run --rm -T certs \
 #     'txndb cert client monitoring --ca /ca --out /tmp/c >&2; cd /tmp/c; tar cf - *' | tar xf -
-# node1 founds the cluster when all three are empty. A node that loses its volume joins the others as a new member;
-# then remove the old one with `txndb node decommission`.
+# node1 founds the cluster once, and records that in /backups/.founded. To found another one, delete that file.
+# A node that loses its volume joins the others as a new member; then remove the old one with `txndb node decommission`.
 # No node depends on another's health: after a full stop none is healthy alone.
 name: txndb
 
@@ -17,6 +17,7 @@ x-node: &node
   pull_policy: never # the service certs builds the image; it is in no registry
   restart: unless-stopped
   stop_grace_period: 30s
+  environment: { TXNDB_URL: "txndb://%2Fdata:7432" } # commands in a container use the socket in /data
   mem_limit: 4g # see Memory in cluster/README.md
   depends_on: { certs: { condition: service_completed_successfully } }
 
@@ -35,7 +36,12 @@ services:
   node1:
     <<: *node
     hostname: node1
-    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node1:7433 --join node1:7433,node2:7433,node3:7433 --init --certs /certs
+    entrypoint:
+      - sh
+      - -c
+      - '[ -e /backups/.founded ] || set -- "$$@" --init --ready-file /backups/.founded; exec txndb "$$@"'
+      - txndb
+    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node1:7433 --join node1:7433,node2:7433,node3:7433 --certs /certs
     ports: ["127.0.0.1:7432:7432", "127.0.0.1:7480:7480"]
     volumes: ["node1:/data", "certs:/certs:ro", "backups:/backups"]
   node2:

@@ -80,13 +80,15 @@ spec:
           imagePullPolicy: IfNotPresent
           env:
             - { name: HOST_IP, valueFrom: { fieldRef: { fieldPath: status.hostIP } } }
+            - { name: TXNDB_URL, value: "txndb://%2Fdata:7432" } # Commands in the pod use the socket in /data.
             - name: HOLD_VERSION # `txndbctl roll` sets this, so that the rollout can be undone.
               valueFrom: { configMapKeyRef: { name: txndb-hold, key: version, optional: true } }
           command: [sh, -c]
           args:
             - |
               join="--join txndb-0.txndb:7433,txndb-1.txndb:7433,txndb-2.txndb:7433"
-              [ "$HOSTNAME" != txndb-0 ] || join="$join --init"
+              # The first pod founds the cluster once, and records that on a volume that outlasts its own.
+              [ "$HOSTNAME" != txndb-0 ] || [ -e /backups/.founded ] || join="$join --init --ready-file /backups/.founded"
               exec txndb start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 \
                 --advertise "$HOSTNAME.txndb:7433" --certs /certs --clock "auto,chronyd=$HOST_IP:323" $join \
                 ${HOLD_VERSION:+--hold-version "$HOLD_VERSION"} "$@"

@@ -239,7 +239,7 @@ def test_security_guide_sets_up_a_cluster_that_the_load_balancing_guide_reaches(
             "--init": "--init" if host == HOST else "",
         }
         start = example("security", addresses | ports, number=1)
-        terminal.run(f"({start} --hba {ROOT}/cluster/load-balancing/hba.conf > {host}.log 2>&1 &)")
+        terminal.run(f"({start} > {host}.log 2>&1 &)")
     wait_until(lambda: sum(READY in log.read_text() for log in tmp_path.glob("*.log")) == len(hosts))
     set_password = example("security", {"10.0.0.1": f"{HOST}:{ports['7432']}"}, number=2)
     terminal.run(f"printf 'secret\\nsecret\\n' | {set_password}")

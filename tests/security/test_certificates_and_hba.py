@@ -148,16 +148,17 @@ def test_invalid_hba_line_is_reported_with_its_line_number(line):
         parse_rules(f"host all all all reject\n{line}", "hba")
 
 
-def test_default_hba_rules_allow_login_without_credentials_only_from_loopback():
+def test_default_hba_rules_admit_plain_text_only_from_loopback_and_without_certificates():
     def methods(host, encrypted, secured):
         rules = default_rules(secured=secured, trust_remote=False)
         return [
             rule.method for rule in rules if rule.matches(Client("root", "d", host, encrypted), frozenset())
         ]
 
-    assert methods("::1", False, True) == methods("127.0.0.1", False, False) == ["trust"]
+    assert methods("::1", False, False) == methods("127.0.0.1", False, False) == ["scram-if-set"]
+    assert methods("::1", False, True) == methods("127.0.0.1", False, True) == []
     assert methods("10.0.0.1", False, True) == methods("10.0.0.1", False, False) == []
-    assert methods("10.0.0.1", True, True) == ["cert-or-scram"]
+    assert methods("10.0.0.1", True, True) == methods("127.0.0.1", True, True) == ["cert-or-scram"]
 
 
 def test_shell_history_omits_lines_with_passwords(tmp_path, monkeypatch):

@@ -108,12 +108,12 @@ def test_default_cache_size_follows_the_cgroup_memory_limit_and_the_cache_option
 
 
 @pytest.mark.parametrize("file", ["systemd/node.env", "compose/compose.yaml", "kubernetes/txndb.yaml"])
-def test_deployment_file_lists_three_join_addresses_and_exactly_one_init_flag(file) -> None:
+def test_deployment_file_lists_three_join_addresses(file) -> None:
     lines = [line for line in (CLUSTER / file).read_text().splitlines() if not line.startswith("#")]
     joins = re.findall(r"--join (\S+)", "\n".join(lines))
     assert joins and all(join.count(",") == 2 for join in joins)
     assert all("join" in line for line in lines if "start --data" in line and "\\" not in line)
-    assert sum("--init" in line for line in lines) == 1
+    assert all("[ -e /backups/.founded ] ||" in line for line in lines if "--init" in line)
 
 
 @pytest.mark.process

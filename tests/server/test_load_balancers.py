@@ -48,7 +48,6 @@ pytestmark = [
 @pytest.fixture
 def cluster(tmp_path):
     keyring = Keyring(tmp_path / "certs")
-    shutil.copyfile(RECIPE / "hba.conf", keyring.directory / "hba.conf")
     cluster = LocalCluster(tmp_path, 0, keyring=keyring)
     for _ in range(3):
         cluster.define_node(**{listener: f"{HOST}:{free_port()}" for listener in ("sql", "rpc", "http")})

@@ -75,7 +75,7 @@ def start(node: LocalNode, *options: str) -> subprocess.CompletedProcess[str]:
 def page(node: LocalNode, path: str) -> str:
     host, port = node.info.http.split(":")
     with socket.create_connection((host, int(port)), timeout=10) as sock:
-        sock.sendall(f"GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
+        sock.sendall(f"GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n".encode())
         return b"".join(iter(lambda: sock.recv(65536), b"")).decode()
 
 

@@ -194,9 +194,3 @@ def test_join_and_locality_options_are_parsed_as_lists() -> None:
 def test_multi_line_error_is_formatted_as_one_line() -> None:
     error = StoreError("refused\n\tIs it running?", hint="See\nthere.")
     assert explain(error) == "refused Is it running?. See there."
-
-
-def test_start_command_rejects_the_init_flag_without_the_join_flag(tmp_path) -> None:
-    """With `--init` but no `--join`, a node would create a new cluster whenever it started with an empty disk."""
-    code, stderr = start("--data", str(tmp_path), "--init", "--clock", "none")
-    assert code == 1 and "--init needs --join" in stderr

@@ -27,6 +27,7 @@ from txndb.client.watchdog import ANSWER_BYTES, PING_TIMEOUT_S, PingResult, Watc
 from txndb.client.wire import Wire
 from txndb.errors.sqlstate import SqlState
 from txndb.host import platform, silence
+from txndb.host.unix_sockets import socket_address
 from txndb.pgwire.ping import node_of_process, ping_message
 from txndb.pgwire.wanted_node import node_in_startup
 from txndb.text.connection_strings import meets_session_attrs
@@ -90,7 +91,8 @@ def open_socket(address: tuple[str, int], target: Target) -> socket.socket:
                 raise ConnectionError("Windows has no Unix sockets: specify a host")
             made = on_failure.enter_context(socket.socket(socket.AF_UNIX))
             made.settimeout(target.connect_timeout_s)
-            made.connect(f"{host}/.s.PGSQL.{port}")
+            with socket_address(host, port) as path:
+                made.connect(path)
         else:
             made = on_failure.enter_context(socket.create_connection(address, target.connect_timeout_s))
             _tune(made, target)

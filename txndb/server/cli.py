@@ -93,7 +93,8 @@ key_file_option: Final = click.option(
 @click.option(
     "--init",
     is_flag=True,
-    help="Create the cluster if no node of --join is in one yet. Give this to one node only.",
+    help="Create a cluster, unless this node or one of --join is in one. Give this to one node, at its first start. "
+    "A node on loopback without --join does not need it.",
 )
 @click.option(
     "--locality",
@@ -223,7 +224,7 @@ def start(
     cloud_credentials_file: Path | None,
     **as_given: Any,
 ) -> None:
-    """Run a node. The first one, started without --join, creates a new cluster."""
+    """Run a node. The first one creates a new cluster: with --init, or on loopback without --join."""
     require_node_platform()
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # Until the node is ready, there is nothing to reload.
     gc.set_threshold(*GC_THRESHOLDS)  # before the imports, which make many objects and little garbage

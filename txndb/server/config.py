@@ -79,7 +79,7 @@ class ServerConfig:
     """The size of the engine's block cache. None derives it from the node's memory."""
     init: bool = False
     """`--init`: whether this node, if it has no data, creates the cluster. It does so once all nodes in `join` have
-    reported that they do not belong to a cluster yet.
+    reported that they do not belong to a cluster yet. A node on loopback without `join` does not need this.
     """
     memory_bytes: int | None = None
     """The node's memory budget. None derives it from the machine's memory or the container's limit."""
@@ -92,6 +92,14 @@ class ServerConfig:
     encryption: EncryptedDirectory | None = None
     """If this is set, `data_dir` lies inside it."""
     cloud_access: CloudAccess = field(default_factory=CloudAccess)
+
+    @property
+    def socket_directory(self) -> Path | None:
+        """The directory of the operator's socket, which is the one that `--data` names. A node in memory has none."""
+        if self.store == "memory":
+            return None
+        directory = self.encryption.path if self.encryption else self.data_dir
+        return directory and directory.absolute()
 
     def listeners(self, remembered: dict[str, str]) -> dict[str, Listener]:
         """Return the addresses to listen on for "sql", "rpc" and "http".

@@ -1,25 +1,97 @@
-"""Decides whether an empty node that was started with `--init` bootstraps a cluster or joins one.
+"""Decides whether an empty node may create a cluster.
 
 A service manager starts a node with the same options every time, also after its disk was lost. Such a node must not
-bootstrap a second cluster. So it bootstraps only when every other node of `--join` has reported that it is empty too.
-While one does not answer, the node waits, because that one may have the cluster's data.
+create a second cluster, into which the clients of the first would write.
+
+Invariants:
+1. A node that other machines can reach creates a cluster only with `--init`.
+2. With `--join`, it does so only when every other node of that list has reported that it is empty too. While one does
+   not answer, the node waits, because that one may have the cluster's data.
+3. It creates none while the members of another cluster call its address, and gives up a new one when they begin to.
+4. No caller can stop a cluster that has a second member, has been restarted, or is older than `NEW_CLUSTER_S`.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+import time
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from txndb.cluster.environment import Transport
 from txndb.cluster.members.joining import CHECK_TIMEOUT_US, JOIN_PAUSE_S
-from txndb.errors import TxndbError, log_if_internal
-from txndb.server.config import ConfigError
+from txndb.errors import StoreError, TxndbError, log_if_internal
+from txndb.server.config import ConfigError, Listener, ServerConfig, is_loopback
+from txndb.server.peers.handshake import Hello
+from txndb.server.peers.links import BACKOFF_MAX_S
 
 METHOD: Final = "founding"
 EMPTY: Final = b"empty"
 FOUNDER: Final = b"founder"
 """The replies of a node without data when asked for its state: FOUNDER if it was started with `--init`, else EMPTY."""
+LISTEN_S: Final = 1.25 * BACKOFF_MAX_S
+"""How long a node listens before it creates a cluster. Every running member of a former one calls within that time."""
+NEW_CLUSTER_S: Final = 60.0
+
+
+def must_be_asked_for(config: ServerConfig, listeners: Iterable[Listener]) -> None:
+    """Raise `ConfigError` if a node that is about to create a cluster lacks `--init` although it needs it."""
+    if not config.init and not all(is_loopback(listener.host) for listener in listeners):
+        raise ConfigError(
+            "this node has no data, and other machines can reach it, so it creates a cluster only with --init",
+            hint="For a new cluster, pass --init to this one start. If the node has lost its disk, name the other "
+            "members with --join instead.",
+        )
+
+
+class FoundingGuard:
+    """Notices that a new cluster would take the address of another cluster's member.
+
+    `is_address_chosen` is false for a node that has picked a free port, whose callers can only be strays.
+    """
+
+    def __init__(self, *, is_address_chosen: bool, monotonic_s: Callable[[], float] = time.monotonic) -> None:
+        self._is_address_chosen = is_address_chosen
+        self._monotonic_s = monotonic_s
+        self._listens_since_s = monotonic_s()
+        self._stranger: Hello | None = None
+        self._is_new: Callable[[], bool] = lambda: False
+        self._give_up: Callable[[TxndbError], None] = lambda _: None
+
+    async def permit_founding(
+        self, has_grown: Callable[[], bool], give_up: Callable[[TxndbError], None]
+    ) -> None:
+        """Return when the node may create a cluster, or raise `StoreError`.
+
+        `give_up` is called if a stranger calls while that cluster is new. `has_grown` says whether a node has joined.
+        """
+        if not self._is_address_chosen:
+            return
+        await asyncio.sleep(self._listens_since_s + LISTEN_S - self._monotonic_s())
+        if self._stranger is not None:
+            raise StoreError(
+                f"this node has no data, and creates no cluster, because {_describe(self._stranger)}",
+                hint="If it has lost its disk, start it with --join and the --rpc address of another member. For a "
+                "separate cluster, choose other addresses.",
+            )
+        new_until_s = self._monotonic_s() + NEW_CLUSTER_S
+        self._is_new = lambda: self._monotonic_s() < new_until_s and not has_grown()
+        self._give_up = give_up
+
+    def on_stranger(self, hello: Hello) -> None:
+        self._stranger = hello
+        if self._is_new():
+            self._give_up(
+                StoreError(
+                    f"this node has just created a cluster, but {_describe(hello)}",
+                    hint="If it has lost its disk, move the new data directory aside, and start it with --join and "
+                    "the --rpc address of another member. Only that directory has what was just written here.",
+                )
+            )
+
+
+def _describe(hello: Hello) -> str:
+    return f"node {hello.node} of the cluster {hello.cluster_id.hex()} expects its node {hello.to} at this address"
 
 
 async def should_bootstrap(transport: Transport, others: Sequence[str], event: Callable[[str], None]) -> bool:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import re
 import socket
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
@@ -35,6 +34,7 @@ from txndb.primitives.metric_labels import split_labels
 from txndb.resources.limits import HTTP_CONNECTIONS_MAX
 from txndb.server.access.authenticator import Authenticator
 from txndb.server.access.layer import TlsLayer, host_of
+from txndb.server.access.rules import default_rules
 from txndb.server.access.web import WebLogin
 from txndb.server.config import is_loopback
 from txndb.server.metrics import DESCRIPTIONS, PER_OBJECT, metric_of_sample, metric_type
@@ -115,12 +115,8 @@ def process_metrics() -> dict[str, float]:
     }
 
 
-def _console_routes(console: Console, local: bool) -> list[Route]:
+def _console_routes(console: Console) -> list[Route]:
     async def page(name: str, request: Request) -> Response:
-        # Without this check, any web site could read statements here through DNS rebinding.
-        host = re.sub(r":\d+$", "", request.headers.get("host", "")).strip("[]")
-        if local and not is_loopback(host):
-            return PlainTextResponse("the console accepts only the host names localhost and 127.0.0.1\n", 403)
         return HTMLResponse(await console.page(name, request.query_params), headers=_HEADERS)
 
     return _page_routes(page)
@@ -143,8 +139,8 @@ def _own_health_app(console: Console) -> Starlette:
     return Starlette(routes=_page_routes(page))
 
 
-def make_app(source: HttpSource, local: bool = True) -> Starlette:
-    """Build the application with all pages. `local` says that the listener is on loopback."""
+def make_app(source: HttpSource) -> Starlette:
+    """Build the application with all pages, which `WebLogin` must guard."""
 
     async def healthz(request: Request) -> Response:
         why = source.trouble() if source.serving() else "the node is starting or stopping"
@@ -177,7 +173,7 @@ def make_app(source: HttpSource, local: bool = True) -> Starlette:
             Route("/readyz", readyz),
             Route("/metrics", metrics),
             Route("/status", status),
-            *(_console_routes(source.console, local) if source.console else ()),
+            *(_console_routes(source.console) if source.console else ()),
         ]
     )
 
@@ -266,14 +262,14 @@ class HttpServer:
         """Begin to serve the pages. The listener has been started."""
         self._authenticator = authenticator
         certificates = self._certificates
-        pages: ASGIApp = make_app(source, is_loopback(self._host) and certificates is None)
-        if certificates is not None:
-            assert authenticator is not None
-            own_health = None if source.console is None else _own_health_app(source.console)
-            pages = WebLogin(
-                pages, authenticator, lambda: certificates().token, own_health, source.has_quorum
-            )
-        self._pages = pages
+        self._pages = WebLogin(
+            make_app(source),
+            authenticator or Authenticator(default_rules(secured=False, trust_remote=False).copy),
+            None if certificates is None else lambda: certificates().token,
+            None if source.console is None else _own_health_app(source.console),
+            source.has_quorum,
+            is_on_loopback=is_loopback(self._host),
+        )
 
     async def _answer(self, scope: Scope, receive: Receive, send: Send) -> None:
         pages = self._pages or PlainTextResponse(

@@ -6,7 +6,7 @@ Start-up runs in this order, and `stop` undoes the steps in reverse:
 2. The --rpc address is bound, so its port is known and can be given to peers. HTTP listens, and says what the node is
    waiting for.
 3. `Node.open` recovers log and engine. `Node.start` bootstraps or joins, and returns when the node can serve.
-4. SQL listens, and HTTP serves its pages. The ready line is printed and the ready file is written.
+4. SQL listens, also in the data directory, and HTTP serves its pages. The ready line and the ready file are written.
 On SIGTERM or SIGINT, health checks start to fail, SQL refuses new clients and lets transactions end, the node transfers
 its leases, peers and workers close, and the lock is released. A second signal ends the process at once. With
 --connection-wait-seconds, the node first transfers its leases and waits for its clients to disconnect (rule Y9).
@@ -41,6 +41,7 @@ from txndb.cluster.members.addresses import parse_address
 from txndb.errors import StoreError, TxndbError
 from txndb.host.platform import host_id
 from txndb.releases.versions import RELEASE
+from txndb.server.access.operator_socket import OperatorSocket
 from txndb.server.config import WILDCARD_HOSTS, ConfigError, Listener, ServerConfig, is_loopback, stable_ports
 from txndb.server.disk import descriptors
 from txndb.server.disk.datadir import DataDir, write_atomically
@@ -165,6 +166,7 @@ class NodeProcess:
         self._environment: RealEnvironment | None = None
         self._node: Node | None = None
         self._pg: PgServer | None = None
+        self._operator_socket = OperatorSocket(config.socket_directory, stderr_event)
         self._http: HttpServer | None = None
         self._advice: asyncio.Task[None] | None = None
         self._console: Console | None = None
@@ -199,14 +201,10 @@ class NodeProcess:
     async def _start(self) -> ReadyInfo:
         from txndb.cluster.members.old_clusters import check_held_version
         from txndb.server.access.setup import Access
+        from txndb.server.founding import FoundingGuard, must_be_asked_for
         from txndb.server.reload import Reloader
 
         config = self.config
-        if config.init and not config.join:
-            raise ConfigError(
-                "--init needs --join",
-                hint="List all nodes in --join. They are asked whether a cluster already exists.",
-            )
         if config.hold_version is not None:
             check_held_version(config.hold_version)
         source = make_time_source(config.clock)
@@ -227,6 +225,8 @@ class NodeProcess:
         if self._parent is None:
             await bind("sql", listeners["sql"], check_bindable)  # Fail before bootstrapping or joining.
         rpc = await bind("rpc", rpc_at, transport.listen)
+        guard = FoundingGuard(is_address_chosen=parse_address(rpc)[1] == rpc_at.port)
+        transport.registry.on_stranger = guard.on_stranger
         http = await self._start_http(listeners["http"], access)
         self._environment = environment = RealEnvironment(
             self._data,
@@ -243,14 +243,20 @@ class NodeProcess:
         self._reloader = Reloader(node, access, config.encryption, stderr_event)
         if self._parent is not None:
             self._parent.on_listening(self._advertised(rpc))
-        await node.start(await self._to_join(node, transport, rpc), self._advertised(rpc))
+        others = await self._to_join(node, transport, rpc)
+        if not (others or node.cluster_id):
+            must_be_asked_for(config, listeners.values())
+            await guard.permit_founding(lambda: len(node.all_members()) > 1, self._give_up_cluster)
+        await node.start(others, self._advertised(rpc))
         self._warn_of_shared_memory(node)
         authenticator = access.authenticator(node)
         sql = await self._start_sql(node, listeners["sql"], access, authenticator)
         node.advertise_sql(advertised_sql(config, sql))
         self._serve_pages(node, access, authenticator)
         if config.certs is not None:
-            self._advice = asyncio.create_task(access.log_password_hint(authenticator, sql))
+            self._advice = asyncio.create_task(
+                access.log_password_hint(authenticator, config.socket_directory)
+            )
         if self._data is not None:
             self._data.remember_addresses({"sql": sql, "rpc": rpc} | ({"http": http} if http else {}))
         self.serving = True
@@ -259,6 +265,12 @@ class NodeProcess:
         if config.ready_file is not None:
             write_atomically(config.ready_file, msgspec.json.encode(self.ready) + b"\n", 0o644)
         return self.ready
+
+    def _give_up_cluster(self, error: TxndbError) -> None:
+        """End the process at once, and keep a service manager from starting the new cluster again."""
+        if self._data is not None:
+            self._data.quarantine(explain(error))
+        end_process(StoreError(explain(error).rstrip(".")))
 
     def _warn_of_shared_memory(self, node: Node) -> None:
         if self.config.memory_bytes is None and self._parent is None:
@@ -297,6 +309,7 @@ class NodeProcess:
             await self._transport.set_serving(False)
         if self._node is not None:
             self._node.sql.columnar.copies.stop_soon()
+        self._operator_socket.close()
         if self._pg is not None:
             await self._pg.drain(self.config.drain_timeout_s if drain else 0.0)
         if self._node is not None:
@@ -375,7 +388,9 @@ class NodeProcess:
         self._pg.quorum_error = node.health.quorum_error
         forward_cancel_requests(node, self._pg)
         if self._parent is None:
-            return await bind("sql", listener, self._pg.start)
+            address = await bind("sql", listener, self._pg.start)
+            await self._operator_socket.listen(parse_address(address)[1], self._pg.new_protocol)
+            return address
         self._parent.pass_clients_to(self._pg)
         return join_address(listener.host, listener.port)
 

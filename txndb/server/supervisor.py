@@ -1,8 +1,9 @@
 """Runs several nodes on one machine as one service: `txndb start --processes N`.
 
 Each node runs in a worker process (`txndb.server.worker`). The supervisor stores nothing and runs no SQL. It listens on
-the SQL address, and passes each new connection to the node that it names (`txndb.server.reception`), or else to the
-ready workers in round-robin order. The first worker serves the HTTP address, and the others join through it.
+the SQL address and the operator's socket, and passes each new connection to the node that it names
+(`txndb.server.reception`), or else to the ready workers in round-robin order. The first worker serves the HTTP address,
+and the others join through it.
 
 Invariants:
 1. If the supervisor dies, even by SIGKILL, all workers shut down gracefully.
@@ -35,6 +36,7 @@ from txndb.cluster.machines import TIER
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import StoreError
 from txndb.host.platform import usable_cores
+from txndb.server.access.operator_socket import OperatorSocket
 from txndb.server.config import ConfigError, Listener, ServerConfig
 from txndb.server.disk.datadir import DataDir, read_addresses, write_atomically
 from txndb.server.disk.machinedir import MachineDir
@@ -153,6 +155,7 @@ class Supervisor:
         self._turn = deque(self._workers)
         self._tasks: list[asyncio.Task[None]] = []
         self._listener: asyncio.Server | None = None
+        self._operator_socket = OperatorSocket(config.socket_directory, stderr_event)
         self._was_ready = False
         self._failure = ""
 
@@ -177,6 +180,7 @@ class Supervisor:
             self._stop.set()
             if self._listener is not None:
                 self._listener.close()
+            self._operator_socket.close()
             await asyncio.gather(*self._tasks)
         if self._failure:
             raise StoreError(self._failure)
@@ -233,7 +237,9 @@ class Supervisor:
         self._listener = await asyncio.get_running_loop().create_server(
             reception.new_protocol, host, port, backlog=BACKLOG, reuse_address=True
         )
-        return int(self._listener.sockets[0].getsockname()[1])
+        port = int(self._listener.sockets[0].getsockname()[1])
+        await self._operator_socket.listen(port, Reception(self._pass_on, has_tls=False).new_protocol)
+        return port
 
     def _pass_on(self, descriptor: int, node: int, is_tls_granted: bool) -> None:
         """Give a connection to the wanted node if that is a ready worker, and otherwise to the next one in turn."""

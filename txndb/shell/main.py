@@ -8,11 +8,14 @@ import shutil
 import sys
 from collections.abc import Sequence
 from typing import Final
+from urllib.parse import quote
 
 import click
 
-from txndb.client import Connection, Error, InterfaceError
-from txndb.client.target import HOST_AND_PORT, parse_target
+from txndb.client import Connection, Error, InterfaceError, OperationalError
+from txndb.client.target import DEFAULT_DATABASE, DEFAULT_USER, HOST_AND_PORT, parse_target
+from txndb.host.platform import WINDOWS
+from txndb.host.unix_sockets import is_listening, socket_ports
 from txndb.shell.commands import dispatch
 from txndb.shell.display import Display
 from txndb.shell.output import FORMATS
@@ -26,15 +29,39 @@ DEFAULT_TARGET: Final = "txndb://127.0.0.1:7432/defaultdb"
 def open_target(target: str | None, *, may_create: bool = False) -> Connection:
     """Connect to what the command line names: a URL, host:port, a directory, or by default a local node.
 
-    With `may_create`, it may also be :memory:, or a new directory that is written as a path.
+    A directory that a node serves is reached through that node's socket. With `may_create`, the target may also be
+    :memory:, or a new directory that is written as a path.
     """
     chosen = target or os.environ.get("TXNDB_URL") or DEFAULT_TARGET
     if HOST_AND_PORT.match(chosen):
         chosen = f"txndb://{chosen}"
     parsed = parse_target(chosen)
+    if parsed.path and (url := _running_node_url(parsed.path)):
+        return log_in(url)
     if parsed.embedded and not (parsed.path and os.path.exists(os.path.join(parsed.path, "engine"))):
         _check_new_database(chosen, may_create=may_create)
-    return log_in(chosen)
+    try:
+        return log_in(chosen)
+    except Error as error:
+        if chosen != DEFAULT_TARGET or not error.sqlstate.startswith("28"):
+            raise
+        advice = "To log in without a password, name the node's data directory instead of a URL"
+        raise OperationalError(f"{error.message}. {advice}", sqlstate=error.sqlstate) from None
+
+
+def _running_node_url(directory: str) -> str:
+    """Return the URL of the socket of the node that serves a data directory, or "" if none does."""
+    if WINDOWS or not os.path.isdir(directory):
+        return ""
+    try:
+        port = next((port for port in socket_ports(directory) if is_listening(directory, port)), None)
+    except OSError as error:
+        raise InterfaceError(
+            f"cannot use the data directory {directory}: {error.strerror}. Run the command as the node's user"
+        ) from None
+    if port is None:
+        return ""
+    return f"txndb://{DEFAULT_USER}@{quote(os.fsencode(directory), safe='')}:{port}/{DEFAULT_DATABASE}"
 
 
 def _check_new_database(name: str, *, may_create: bool) -> None:
@@ -122,7 +149,7 @@ def _run_batch(runner: Runner, execute: Sequence[str], file: str | None) -> None
 def command(target: str | None, execute: tuple[str, ...], file: str | None, format: str | None) -> None:
     """Open the SQL shell. TARGET: txndb://host:port[,host:port…]/database, host:port, a directory, or :memory:.
 
-    A new directory needs a slash, as in ./new.db. Without TARGET: the environment's TXNDB_URL, or a node on this
-    machine.
+    The data directory of a running node leads to that node, without a password. A new directory needs a slash, as in
+    ./new.db. Without TARGET: the environment's TXNDB_URL, or a node on this machine.
     """
     sys.exit(main(target, execute, file, format))

@@ -50,7 +50,8 @@ async def open_session(
     role = catalog.role(user)
     if role is None:
         raise sql_error(SqlState.INVALID_AUTHORIZATION_SPECIFICATION, f'role "{user}" does not exist')
-    if not role.login:
+    # The listener refuses root's TCP clients. The data directory's owner and root's cron jobs always get in.
+    if not role.login and role.id != ROOT_ROLE_ID:
         raise sql_error(
             SqlState.INVALID_AUTHORIZATION_SPECIFICATION, f'role "{user}" is not permitted to log in'
         )

@@ -1,6 +1,4 @@
-"""Creates throwaway TLS certificates for a demo or test cluster, in which even clients on loopback must
-authenticate.
-"""
+"""Creates throwaway TLS certificates and a file of authentication rules for a demo or test cluster."""
 
 from __future__ import annotations
 

@@ -29,6 +29,7 @@ import msgspec
 
 from txndb.errors import StoreError
 from txndb.resources.limits import DRAIN_S, REPLICATION_FACTOR, STOP_AFTER_DRAIN_S
+from txndb.server.config import is_loopback
 from txndb.server.main import ReadyInfo
 
 if TYPE_CHECKING:
@@ -103,7 +104,7 @@ class LocalNode:
         return self.process is not None and self.process.poll() is None
 
     def spawn(self, join: Sequence[str] = ()) -> None:
-        """Start the process; `wait_ready` must follow."""
+        """Start the process; `wait_ready` must follow. Without `join`, a node without data creates a cluster."""
         self.directory.mkdir(parents=True, exist_ok=True)
         command = [*self._program, "start", "--data", str(self.directory / "data")]
         command += ["--ready-file", str(self.directory / "ready.json"), "--stop-with-stdin", *self._options]
@@ -111,6 +112,8 @@ class LocalNode:
             command += [option, address]
         if join:
             command += ["--join", ",".join(join)]
+        elif not all(is_loopback(address.rpartition(":")[0]) for _, address in self._listeners):
+            command.append("--init")
         with open(self.log_path, "ab") as log:
             # The node gets its own process group, so that Ctrl-C at the terminal does not reach it.
             self.process = subprocess.Popen(

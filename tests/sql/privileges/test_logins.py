@@ -49,7 +49,7 @@ def test_login_lookup_reflects_changes_to_the_role():
         )
         found = await find_login(db.services, "a")
         assert (found.verifier.matches("one"), found.verifier.matches("two")) == (True, False)
-        assert msgspec.structs.astuple(found)[2:] == (True, False, 0, True, {"a", "admin"}, 2)
+        assert msgspec.structs.astuple(found)[2:] == (True, False, 0, True, {"a", "admin"}, 2, False)
 
         hashed = Verifier.of("two", b"salt")
         await root.execute(f"ALTER USER a NOLOGIN PASSWORD '{hashed}' VALID UNTIL 'infinity'")

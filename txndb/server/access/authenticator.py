@@ -1,13 +1,15 @@
 """Client authentication for the SQL port and the HTTP port.
 
 Invariant: an unauthenticated client cannot distinguish a wrong password from a role that is missing, has no password or
-has an expired one. Only the log shows the difference. The session checks privileges after the login.
+has an expired one. Only the log shows the difference. The exception is the method `scram-if-set`, which admits a role
+without a password. The session checks privileges after the login.
 """
 
 from __future__ import annotations
 
 import hmac
 from collections.abc import Awaitable, Callable
+from typing import Final
 
 from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
@@ -17,6 +19,7 @@ from txndb.server.logs import RateLimitedLog, quoted
 from txndb.sql.catalog.acl.verifiers import ITERATIONS, SALT_BYTES, Verifier
 from txndb.sql.session.logins import Login
 
+ROOT: Final = "root"
 RoleLookup = Callable[[str], Awaitable[Login | None]]
 
 
@@ -30,6 +33,28 @@ class WrongPassword(SqlError):
 
 async def _find_no_role(name: str) -> None:
     """The default role lookup for a server without a catalog. It reports that the role does not exist."""
+
+
+async def _needs_password(user: str, find: RoleLookup) -> bool:
+    """Return whether the method `scram-if-set` asks a role for a password.
+
+    Once root has one, every superuser needs one. Otherwise anyone could still log in as the built-in role `postgres`.
+    """
+    login = await find(user)
+    if login is None:
+        return False
+    if login.verifier is not None:
+        return True
+    root = await find(ROOT) if login.may_become_superuser and user != ROOT else None
+    return root is not None and root.verifier is not None
+
+
+def must_have_login(user: str, login: Login | None) -> None:
+    """Raise 28000 if an authenticated role has NOLOGIN. For root, only this check applies, and only to TCP clients."""
+    if login is not None and not login.may_log_in:
+        raise sql_error(
+            SqlState.INVALID_AUTHORIZATION_SPECIFICATION, f'role "{user}" is not permitted to log in'
+        )
 
 
 class Authenticator:
@@ -66,11 +91,14 @@ class Authenticator:
         """Return how pg_hba.conf says to authenticate a client, or raise 28000 if the client is refused.
 
         `trust` and `cert` mean that no further proof is needed, and `password` that the client must still prove its
-        password. With `may_trust=False`, a `trust` rule is treated as `cert-or-scram`. `find` replaces the usual
-        lookup of the role's memberships.
+        password. With `may_trust=False`, a rule that could trust the client is treated as `cert-or-scram`. `find`
+        replaces the usual lookup of roles.
         """
-        rule = await self._rule_for(client, find or self.find)
-        method = "cert-or-scram" if rule.method == "trust" and not may_trust else rule.method
+        find = find or self.find
+        rule = await self._rule_for(client, find)
+        method = rule.method
+        if method in ("trust", "scram-if-set") and not may_trust:
+            method = "cert-or-scram"
         named = client.certified == client.user
         if (rule.clientcert or method == "cert") and client.certified is None:
             raise sql_error(
@@ -83,6 +111,8 @@ class Authenticator:
             )
         if method in ("cert", "cert-or-scram") and named:
             return "cert"
+        if method == "scram-if-set":
+            return "password" if await _needs_password(client.user, find) else "trust"
         return "trust" if method == "trust" else "password"
 
     async def _rule_for(self, client: Client, find: RoleLookup) -> Rule:
@@ -140,5 +170,5 @@ class Authenticator:
 def _described(port: str, client: Client) -> str:
     return (
         f"port={port} user={quoted(client.user)} database={quoted(client.database)} "
-        f"host={client.host} tls={'on' if client.encrypted else 'off'}"
+        f"host={client.host or '[local]'} tls={'on' if client.encrypted else 'off'}"
     )

@@ -16,7 +16,6 @@ from typing import Final
 
 from txndb.tls.text import FileError, as_text, read_bytes
 
-_LOOPBACK: Final = "host all all 127.0.0.0/8 trust\nhost all all ::1/128 trust\n"
 _KINDS: Final[dict[str, tuple[bool, ...]]] = {
     "host": (False, True),
     "hostnogssenc": (False, True),
@@ -24,7 +23,16 @@ _KINDS: Final[dict[str, tuple[bool, ...]]] = {
     "hostnossl": (False,),
 }
 _NEVER_MATCHED: Final = ("local", "hostgssenc")
-_METHODS: Final = ("trust", "reject", "scram-sha-256", "md5", "password", "cert", "cert-or-scram")
+_METHODS: Final = (
+    "trust",
+    "reject",
+    "scram-sha-256",
+    "md5",
+    "password",
+    "cert",
+    "cert-or-scram",
+    "scram-if-set",
+)
 _NAME: Final = r'(?:"[^"]*"|[^\s",#])+'
 _FIELD: Final = re.compile(rf"({_NAME}(?:,\s*{_NAME})*)|(#.*)|\S")
 
@@ -87,10 +95,13 @@ def _unquote(name: str) -> str:
 
 
 def default_rules(*, secured: bool, trust_remote: bool) -> list[Rule]:
-    others = (
-        "hostssl all all all cert-or-scram" if secured else "host all all all trust" if trust_remote else ""
+    """Return the rules of a node without `--hba`. A secured node trusts no address, not even loopback."""
+    if secured:
+        return parse_rules("hostssl all all all cert-or-scram", "the default")
+    networks = ("all",) if trust_remote else ("127.0.0.0/8", "::1/128")
+    return parse_rules(
+        "\n".join(f"host all all {network} scram-if-set" for network in networks), "the default"
     )
-    return parse_rules(_LOOPBACK + others, "the default")
 
 
 def read_rules(path: Path) -> list[Rule]:

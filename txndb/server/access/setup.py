@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import re
-import socket
+import shlex
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from txndb.errors import best_effort
-from txndb.server.access.authenticator import Authenticator
+from txndb.server.access.authenticator import ROOT, Authenticator
 from txndb.server.access.reloading import ReloadingFile
 from txndb.server.access.rules import default_rules, read_rules
 from txndb.server.config import ServerConfig
@@ -64,14 +64,14 @@ class Access:
             "txndb_certificate_seconds_left": left_s,
         }
 
-    async def log_password_hint(self, authenticator: Authenticator, address: str) -> None:
-        """Log how to set root's first password, if it has none."""
-        address = re.sub(r"^(0\.0\.0\.0|\[::\])", socket.gethostname(), address)
+    async def log_password_hint(self, authenticator: Authenticator, directory: Path | None) -> None:
+        """Log how to set root's first password, if it has none. `directory` holds the operator's socket."""
+        if directory is None:
+            advice = "Log in with the certificate from `txndb cert client root`, and run \\password"
+        else:
+            command = f"txndb sql {shlex.quote(str(directory))} -e '\\password'"
+            advice = f"On this machine, as the node's user, run: {command}"
         with best_effort():  # Without a quorum the password could not be set anyway.
-            root = await authenticator.find("root")
+            root = await authenticator.find(ROOT)
             if root is not None and root.verifier is None:
-                self._event(
-                    "root has no password yet. On the machine with the CA key, run: txndb cert client root; txndb sql "
-                    f"'txndb://root@{address}?sslmode=verify-ca&sslrootcert=certs/ca.crt"
-                    "&sslcert=certs/client.root.crt&sslkey=certs/client.root.key' -e '\\password'"
-                )
+                self._event(f"root has no password yet. {advice}")

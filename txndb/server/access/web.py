@@ -1,9 +1,12 @@
-"""Authentication for the HTTP port of a node that runs with `--certs`.
+"""Guards every route of the HTTP port but the health checks, /healthz and /readyz.
 
-Only the health checks, /healthz and /readyz, need neither a login nor TLS. /metrics and /status also accept the
-monitoring token or certificate. Those are checked without a role lookup in the catalog, so they work while the cluster
-has no quorum. `trust` rules of pg_hba.conf do not apply here, because a proxy on the node's machine would make every
-client look local.
+With `--certs`, a request needs TLS and a login. /metrics and /status also accept the monitoring token or certificate.
+Those are checked without a role lookup in the catalog, so they work while the cluster has no quorum. `trust` rules of
+pg_hba.conf do not apply, because a proxy on the node's machine would make every client look local.
+
+Without `--certs`, a request without a login is admitted if the rules trust root from its address. Without a quorum,
+the roles that the node last knew decide that. A listener on loopback also refuses foreign host names, under which any
+web site could read its pages through DNS rebinding.
 
 If the current roles cannot be read, a login to the console is checked against those that the node last knew. Since they
 may be outdated, such a login gets only the node's own health.
@@ -13,24 +16,29 @@ from __future__ import annotations
 
 import asyncio
 import hmac
+import re
 from base64 import b64decode
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from txndb.errors import TxndbError, UnavailableError, sql_error
+from txndb.errors import SqlError, TxndbError, UnavailableError, ignoring_expected_errors, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.server.access.authenticator import Authenticator, RoleLookup
+from txndb.server.access.authenticator import ROOT, Authenticator, RoleLookup
 from txndb.server.access.rules import Client
+from txndb.server.config import is_loopback
 from txndb.server.logs import RateLimitedLog
 from txndb.sql.session.logins import Login
 from txndb.tls.tunnel import Tunnel
 
 MONITORING: Final = "monitoring"
 LOOKUP_S: Final = 5.0
+ROOT_LOOKUP_S: Final = 0.25
+"""How long a request without a login waits for the current roles. Monitoring must not wait for a sick cluster."""
 ITERATIONS_MAX: Final = 100_000
 """The most SCRAM iterations for an HTTP login. The node hashes the password itself, and a role may choose its own
 verifier, so the work must be bounded.
@@ -45,20 +53,29 @@ def _unauthorized(why: str) -> Response:
     return PlainTextResponse(f"{why}\n", 401, {"WWW-Authenticate": 'Basic realm="txndb", charset="UTF-8"'})
 
 
+def _names_loopback(request: Request) -> bool:
+    return is_loopback(re.sub(r":\d+$", "", request.headers.get("host", "")).strip("[]").lower())
+
+
 class WebLogin:
     """ASGI middleware that authenticates every HTTP request except the health checks.
 
-    It finds the connection's TLS session (a `Tunnel`) in `scope["state"]["tunnel"]`, and refuses requests without one.
+    `token` returns the monitoring token, and is None for a node without certificates. A secured node finds the
+    connection's TLS session (a `Tunnel`) in `scope["state"]["tunnel"]`, and refuses requests without one.
     """
 
     def __init__(
         self,
         pages: ASGIApp,
         authenticator: Authenticator,
-        token: Callable[[], str],
-        own_health: ASGIApp | None = None,
-        has_quorum: Callable[[], bool] = lambda: True,
+        token: Callable[[], str] | None,
+        own_health: ASGIApp | None,
+        has_quorum: Callable[[], bool],
+        *,
+        is_on_loopback: bool,
     ) -> None:
+        self._is_secured = token is not None
+        self._is_on_loopback = is_on_loopback
         self._own_health = own_health
         self._has_quorum = has_quorum
         self._pages = pages
@@ -74,9 +91,13 @@ class WebLogin:
     async def _authenticate(self, request: Request) -> ASGIApp:
         """Return the pages that a request may see, or the response that refuses it."""
         tunnel: Tunnel | None = request["state"].get("tunnel")
-        if tunnel is None or request.client is None:
+        if self._is_secured and tunnel is None:
             return PlainTextResponse("this node is secured: use https://\n", 403)
-        certified = tunnel.peer_name()
+        if not self._is_secured and self._is_on_loopback and not _names_loopback(request):
+            return PlainTextResponse("this node accepts only the host names localhost and 127.0.0.1\n", 403)
+        if request.client is None:
+            return PlainTextResponse("the client's address is unknown\n", 403)
+        certified = tunnel.peer_name() if tunnel else None
         scheme, _, secret = request.headers.get("authorization", "").partition(" ")
         scheme = scheme.lower()
         user = certified or ""
@@ -90,7 +111,9 @@ class WebLogin:
                 user, _, password = b64decode(secret).decode().partition(":")
             except ValueError:
                 return _unauthorized("the Authorization header is malformed")
-        client = Client(user, "http", request.client.host, True, certified)
+        if not self._is_secured and await self._trusts_root(request.client.host):
+            return self._pages
+        client = Client(user, "http", request.client.host, tunnel is not None, certified)
         if not user and scheme != "bearer":
             return _unauthorized("log in with a role's password or certificate")
         try:
@@ -105,8 +128,27 @@ class WebLogin:
                 f"{error.message}\n", 403 if error.code == SqlState.INSUFFICIENT_PRIVILEGE else 503
             )
 
+    async def _trusts_root(self, host: str) -> bool:
+        root = await self._find_root()
+
+        async def find(_name: str) -> Login | None:
+            return root
+
+        try:
+            method = await self._authenticator.method_for(Client(ROOT, "http", host), find=find)
+        except SqlError:  # No rule admits root.
+            return False
+        return method == "trust" and (root is None or root.may_log_in)
+
+    async def _find_root(self) -> Login | None:
+        with suppress(TimeoutError), ignoring_expected_errors():
+            if self._has_quorum():
+                async with asyncio.timeout(ROOT_LOOKUP_S):
+                    return await self._authenticator.find(ROOT)
+        return await self._authenticator.find_last_known(ROOT)
+
     def _is_token(self, given: str) -> bool:
-        token = self._token()
+        token = self._token() if self._token else ""
         return bool(token) and hmac.compare_digest(given.encode(), token.encode())
 
     async def _log_in(self, client: Client, password: str, path: str) -> ASGIApp:
@@ -122,9 +164,10 @@ class WebLogin:
                 method, login = await self._look_up(client, authenticator.find)
         except (TimeoutError, UnavailableError):
             if self._own_health is None or path in _MONITORING_PATHS:
+                way = "the monitoring token or certificate" if self._is_secured else "a trust rule for root"
                 raise sql_error(
                     SqlState.CANNOT_CONNECT_NOW,
-                    "role lookup timed out; /status is still available with the monitoring token or certificate",
+                    f"role lookup timed out; /status is still available with {way}",
                 ) from None
             pages = self._own_health
             method, login = await self._look_up(client, authenticator.find_last_known)
@@ -133,7 +176,7 @@ class WebLogin:
 
     async def _look_up(self, client: Client, find: RoleLookup) -> tuple[str, Login | None]:
         """Return the client's method of authentication, and its role."""
-        method = await self._authenticator.method_for(client, may_trust=False, find=find)
+        method = await self._authenticator.method_for(client, may_trust=not self._is_secured, find=find)
         return method, await find(client.user)
 
     async def _check_login(self, client: Client, password: str, method: str, login: Login | None) -> None:

@@ -6,6 +6,7 @@
     sqlite/     SQLite, if that is the engine
     addresses   JSON: the addresses that this node last listened on
     history/    the console's charts and statement statistics (`txndb.console.rings`)
+    .s.PGSQL.*  the operator's socket, while the node serves (`txndb.server.access.operator_socket`)
     processes/  the data of this machine's other node processes (`txndb.server.disk.machinedir`)
 
 The kernel releases the lock however the process ends, so there is never a stale lock to remove. Only the directory's

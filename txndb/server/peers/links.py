@@ -427,6 +427,8 @@ class Incoming(asyncio.Protocol):
         node, incarnation = (local.node, local.incarnation) if local else (0, 0)
         self.transport.write(encode_welcome(Welcome(VERSION, node, incarnation, error, BINARY_VERSION)))
         if error or local is None:
+            if hello.version == VERSION and (local is None or hello.cluster_id != local.cluster_id):
+                self._registry.on_stranger(hello)
             if local is not None and self._registry.is_new_refusal(hello.node, error):
                 self._registry.event(
                     f"refused the connection of node {hello.node} ({self._peer_address()}): {error}"
@@ -451,6 +453,8 @@ class IncomingRegistry:
     def __init__(self, event: Callable[[str], None], on_sign_of_life: Callable[[NodeId], None]) -> None:
         self.event = event
         self.local: LocalEndpoint | None = None
+        self.on_stranger: Callable[[Hello], None] = lambda _: None
+        """Is told of each caller whose cluster this node does not belong to, or not yet."""
         self._on_sign_of_life = on_sign_of_life
         self._connections: dict[Incoming, None] = {}
         self._unidentified: dict[Incoming, None] = {}

@@ -86,9 +86,13 @@ class PgServer:
         """Listen; port 0 takes a free one. Returns the port."""
         loop = asyncio.get_running_loop()
         self._listener = await loop.create_server(
-            lambda: PgConnection(self).stream, host, port, backlog=BACKLOG, reuse_address=True
+            self.new_protocol, host, port, backlog=BACKLOG, reuse_address=True
         )
         return int(self._listener.sockets[0].getsockname()[1])
+
+    def new_protocol(self) -> PgStream:
+        """Return the protocol for a client that a listener has accepted."""
+        return PgConnection(self).stream
 
     async def attach(
         self, sock: socket.socket, hand_over: HandOver | None = None, *, is_tls_granted: bool = False

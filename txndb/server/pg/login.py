@@ -1,4 +1,7 @@
-"""The start of a connection: TLS (by SSLRequest or direct), then the authentication that the rules require."""
+"""The start of a connection: TLS (by SSLRequest or direct), then the authentication that the rules require.
+
+The client of a Unix socket is trusted. It is in the node's own process, or has come through the data directory.
+"""
 
 from __future__ import annotations
 
@@ -12,12 +15,13 @@ from typing import TYPE_CHECKING, Final
 from txndb.errors import ProtocolError, TxndbError
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
-from txndb.server.access.authenticator import Authenticator
+from txndb.server.access.authenticator import Authenticator, must_have_login
 from txndb.server.access.layer import TlsLayer, host_of
 from txndb.server.access.rules import Client
 from txndb.server.access.scram import Exchange
 from txndb.server.pg.stream import ClientMessage, GoneError, PgStream
 from txndb.sql.catalog.activity import Connection
+from txndb.sql.session.logins import Login
 from txndb.tls.tunnel import POSTGRESQL, Tunnel
 
 if TYPE_CHECKING:
@@ -52,7 +56,7 @@ class Handshake:
         self._certificates = certificates
         self._host = host_of(transport)
         sock = transport.get_extra_info("socket")  # a simulated connection has none
-        self._in_process = sock is not None and sock.family == socket.AF_UNIX
+        self._is_local = sock is not None and sock.family == socket.AF_UNIX
         self._tunnel: Tunnel | None = None
         self._end_point: bytes | None = None
         if certificates is not None:
@@ -117,7 +121,7 @@ class Handshake:
         An error raised inside the block, such as too many connections, is also logged as a refused login.
         """
         tunnel = self._tunnel
-        if self._transport.is_closing() or not (self._host or self._in_process):
+        if self._transport.is_closing() or not (self._host or self._is_local):
             raise GoneError
         client = Client(
             user, database, self._host, tunnel is not None, tunnel.peer_name() if tunnel else None
@@ -133,11 +137,18 @@ class Handshake:
         self._authenticator.log_login("sql", client, method)
 
     async def _run_authentication(self, client: Client) -> str:
+        if self._is_local:
+            return "trust"
+        method = await self._authenticator.method_for(client)
+        login = await self._authenticator.find(client.user)
+        if method == "password":
+            method = await self._ask_for_password(client, login)
+        must_have_login(client.user, login)
+        return method
+
+    async def _ask_for_password(self, client: Client, login: Login | None) -> str:
+        """Run the SCRAM exchange, and return the name of its mechanism."""
         authenticator = self._authenticator
-        method = "trust" if self._in_process else await authenticator.method_for(client)
-        if method != "password":
-            return method
-        login = await authenticator.find(client.user)
         exchange = Exchange(authenticator.verifier_of(client.user, login), self._end_point)
         challenge = exchange.challenge(await self._ask(_SASL, exchange.offer()))
         signature = exchange.confirm(await self._ask(_SASL_CONTINUE, challenge))

@@ -25,6 +25,8 @@ class Login(msgspec.Struct, frozen=True):
     """The role itself and all roles that it is a direct or indirect member of."""
     connection_limit: int
     """The connection limit, or -1 for none."""
+    may_become_superuser: bool
+    """Whether the role is a superuser, or a member of one."""
 
 
 async def find_login(services: SqlServices, name: str) -> Login | None:
@@ -50,4 +52,5 @@ def login_in(catalog: Catalog, name: str, wall_us: int) -> Login | None:
         expired=until_us is not None and until_us < wall_us,
         member_of=frozenset(group.name for group in memberships.values()),
         connection_limit=role.connection_limit,
+        may_become_superuser=any(group.superuser for group in memberships.values()),
     )

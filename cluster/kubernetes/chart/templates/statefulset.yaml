@@ -60,6 +60,7 @@ spec:
           imagePullPolicy: {{ .Values.imagePullPolicy }}
           env:
             - { name: HOST_IP, valueFrom: { fieldRef: { fieldPath: status.hostIP } } }
+            - { name: TXNDB_URL, value: "txndb://%2Fdata:7432" } # Commands in the pod use the socket in /data.
             - name: HOLD_VERSION # `txndbctl roll` sets this, so that the rollout can be undone.
               valueFrom: { configMapKeyRef: { name: {{ $name }}-hold, key: version, optional: true } }
             {{- range .Values.env }}
@@ -72,7 +73,12 @@ spec:
           args:
             - |
               join="--join {{ range $i := until (int .Values.replicas) }}{{ if $i }},{{ end }}{{ $name }}-{{ $i }}.{{ $name }}:7433{{ end }}"
+              {{- if .Values.backupVolume.enabled }}
+              # The first pod founds the cluster once, and records that on a volume that outlasts its own.
+              [ "$HOSTNAME" != {{ $name }}-0 ] || [ -e /backups/.founded ] || join="$join --init --ready-file /backups/.founded"
+              {{- else if .Release.IsInstall }}
               [ "$HOSTNAME" != {{ $name }}-0 ] || join="$join --init"
+              {{- end }}
               exec txndb start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 \
                 --advertise "$HOSTNAME.{{ $name }}:7433" --certs /certs --clock "{{ .Values.clock }}" $join \
                 {{- if .Values.zones.locality }}

@@ -2,8 +2,8 @@
 
 Managing a role takes CREATEROLE and the option ADMIN on that role, which its creator gets.
 
-The role `root` cannot be renamed or lose SUPERUSER or LOGIN, because internal work runs as root, and so that
-administrators cannot lock themselves out.
+The role `root` cannot be renamed or lose SUPERUSER, because internal work runs as root. One superuser always keeps
+LOGIN, so that administrators cannot lock themselves out.
 """
 
 from __future__ import annotations
@@ -163,13 +163,27 @@ async def alter_role(c: DdlContext, node: AlterRole) -> str:
         grants = tuple(replace(one, inherit=one.is_inherited_by(role)) for one in role.memberships)
         role = replace(role, memberships=grants)
     made = _with_options(c, role, options)
-    if role.id == ROOT_ROLE_ID and not (made.superuser and made.login and made.name == role.name):
+    if role.id == ROOT_ROLE_ID and not (made.superuser and made.name == role.name):
         raise sql_error(
-            SqlState.FEATURE_NOT_SUPPORTED, f'role "{role.name}" cannot be renamed or lose SUPERUSER or LOGIN'
+            SqlState.FEATURE_NOT_SUPPORTED, f'role "{role.name}" cannot be renamed or lose SUPERUSER'
         )
+    if not (made.superuser and made.login):
+        _must_leave_a_superuser(c, role)
     c.apply([made])
     await _join(c, made.name, options)
     return "COMMENT" if "comment" in options else "ALTER ROLE"
+
+
+def _must_leave_a_superuser(c: DdlContext, leaving: RoleDesc) -> None:
+    """Raise 55000 if a role that ceases to be a superuser with LOGIN is the last one."""
+    if not (leaving.superuser and leaving.login):
+        return
+    if not any(role.superuser and role.login and role.id != leaving.id for role in c.catalog.roles()):
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            f'role "{leaving.name}" is the only superuser that can log in',
+            hint="Give LOGIN to another superuser first.",
+        )
 
 
 async def drop_role(c: DdlContext, node: DropRole) -> str:
@@ -197,6 +211,7 @@ async def _drop(c: DdlContext, role: RoleDesc, dropped_ids: set[int]) -> None:
             SqlState.DEPENDENT_OBJECTS_STILL_EXIST,
             f"cannot drop role {role.name} because it is required by the database system",
         )
+    _must_leave_a_superuser(c, role)
     dependents = c.catalog.dependents(role.id)
     reasons = []
     for found in dependents:
