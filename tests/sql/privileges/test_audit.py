@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.sql.harness import Database, error_of, outcome, run_async
 from txndb.sql.catalog.virtual import VirtualTable
-from txndb.sql.session.shared.redaction import for_log
+from txndb.sql.session.shared.redaction import fingerprint, for_log
 from txndb.sql.session.shared.statement_stats import KINDS_MAX, Statements
 
 
@@ -27,6 +27,30 @@ def test_password_is_redacted_from_the_log_in_every_quoting_style(rest):
     line = for_log(f"CREATE USER u {rest}")
     assert "secret" not in line
     assert line.startswith("CREATE USER u") and line.endswith("PASSWORD ?")
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "SET app.key = secret",
+        'set local "app"."key" TO "a;secret", secret',
+        "SELECT 1; /* x */ SET\nSESSION app.key=/* y */secret;",
+        "ALTER ROLE ann IN DATABASE d SET app.key TO secret",
+        'ALTER USER "set;" SET app.key = secret',
+        "ALTER DATABASE d SET app.key = secret",
+    ],
+)
+def test_unquoted_value_of_a_setting_is_masked(statement):
+    for shown in (for_log(statement), fingerprint(statement)):
+        assert "secret" not in shown and "key" in shown
+
+
+@pytest.mark.parametrize(
+    "statement",
+    ["UPDATE t SET a = b", "SET ROLE ann", "SET work_mem TO DEFAULT", "ALTER TABLE t SET SCHEMA s"],
+)
+def test_statement_without_the_value_of_a_setting_keeps_its_names(statement):
+    assert for_log(statement) == fingerprint(statement) == statement
 
 
 def test_statements_that_differ_only_in_constants_share_statistics():

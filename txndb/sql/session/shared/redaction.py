@@ -32,6 +32,14 @@ _SUBSCRIPTION_STATEMENT: Final = DeferredPattern(r"\b(?:create|alter)[ ?]+subscr
 _MISQUOTED_CONNECTION: Final = DeferredPattern(
     r"(\bconnection\b)(?! ?\? ?(?:publication\b|;?\Z)).+", re.IGNORECASE
 )
+_NAME: Final = r'(?:"[^"]*+"|[\w$])++'
+_SETTING: Final = DeferredPattern(
+    r'((?:^|;)[ ?]*+(?:alter[ ?]++(?:role|user|database|system)\b(?:"[^"]*+"|[^;"])*?\b)?set\b[ ?]*+'
+    rf"(?:(?:session|local)[ ?]++(?!\.))?{_NAME}(?:[ ?]*+\.[ ?]*+{_NAME}){{0,9}}+[ ?]*+(?:=|to\b) ?+)"
+    r'(?!default ?(?:;|\Z))(?:"[^"]*+"|[^;])++',
+    re.IGNORECASE,
+)
+"""Matches SET in a line without constants, because its value may also be a word or a quoted name."""
 _PLAIN_QUERY: Final = DeferredPattern(
     r'(?=select|insert|update|delete)(?>[\s(),.*=<>+:]++|(?!create\b|alter\b)[a-z_]\w*+|"\w++"|\$[0-9]++)*+;?',
     re.IGNORECASE | re.ASCII,
@@ -87,6 +95,8 @@ def for_log(text: str, pause: Callable[[int], None] = lambda steps: None) -> str
         line = _MISQUOTED.sub(r"\1 ?", line)
     if is_backup_statement:
         line = _BACKUP_SECRET.sub(r"\1 ?", line)
+    if has(_SETTING):
+        line = _SETTING.sub(r"\1?", line)
     if has(_SUBSCRIPTION_STATEMENT):
         line = _MISQUOTED_CONNECTION.sub(r"\1 ?", line)
     pieces = []
@@ -144,6 +154,7 @@ def fingerprint(text: str) -> str:
         ):
             return logged
         masked = "".join(map(_fingerprint_piece, find_pieces(_PIECE.compiled, text)))
+        masked = _SETTING.sub(r"\1$0", " ".join(masked.split()))
     line = " ".join(masked.split()).rstrip("; ")
     line = _ROWS.sub(rf"\1 {_FOLDED}", _LIST.sub(rf"\1$0 {_FOLDED}", line))
     numbers: dict[object, int] = {}
