@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 import txndb
-from tests.support.skips import Capability, is_available
 from txndb.host import platform
 
 pytestmark = pytest.mark.skipif(not platform.LINUX, reason="these tests imitate other platforms on Linux")
@@ -61,14 +60,14 @@ def test_a_node_on_macos_serves_clients_on_windows(tmp_path):
     synced = (tmp_path / "log").read_text()
     assert node.returncode == 0, synced
     assert f"F_FULLFSYNC {tmp_path}/n/log/" in synced
-    engine_file = "engine" if is_available(Capability.ROCKSDICT) else "sqlite/store.db-wal"
-    assert f"F_FULLFSYNC {tmp_path}/n/{engine_file}\n" in synced
+    assert f"F_FULLFSYNC {tmp_path}/n/sqlite/store.db-wal\n" in synced
 
 
 def test_embedded_database_created_on_macos_can_be_reopened(tmp_path):
     path = str(tmp_path / "file.db")
     program = f"import txndb\nwith txndb.connect({path!r}) as c: c.execute('CREATE TABLE t AS SELECT 7')"
     assert run("darwin", "python", program).returncode == 0
+    assert (tmp_path / "file.db/engine").read_text() == "sqlite\n"
     with txndb.connect(path) as connection:
         assert connection.execute("TABLE t").fetchall() == [(7,)]
 

@@ -129,7 +129,7 @@ key_file_option: Final = click.option(
     type=click.Choice(["rocksdb", "sqlite", "memory"]),
     default="rocksdb",
     help="The storage engine. A data directory keeps the one with which it was created.  "
-    "[default: rocksdb, or sqlite on a Python without RocksDB]",
+    "[default: rocksdb, or sqlite on macOS and on a Python without RocksDB]",
 )
 @click.option(
     "--memory",

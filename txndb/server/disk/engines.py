@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from txndb.errors import StoreError
+from txndb.host.platform import MACOS
 from txndb.host.wheels import is_left_out
 
 RECORD: Final = "engine"
@@ -41,7 +42,8 @@ def choose_engine(path: Path, requested: str | None = None) -> DiskEngine:
     except OSError as error:
         raise StoreError(f"cannot use the data directory {path}: {error.strerror}") from None
     if engine is None:
-        default = DiskEngine.SQLITE if is_left_out("rocksdict") else DiskEngine.ROCKSDB
+        # On macOS, RocksDB's binding may sync only as far as the drive's cache, which a power loss empties.
+        default = DiskEngine.SQLITE if MACOS or is_left_out("rocksdict") else DiskEngine.ROCKSDB
         engine = DiskEngine(requested or default)
     elif requested not in (None, engine):
         raise StoreError(
