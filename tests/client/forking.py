@@ -36,7 +36,7 @@ def use_inherited(conn):
         with pytest.raises(txndb.OperationalError, match="spawn"):
             txndb.connect(path)
     assert not os.path.exists("other")
-    assert add_row(None) == 1
+    assert add_row(":memory:") == 1
 
 
 def main():

@@ -1,5 +1,6 @@
 """Tests of how `connect` finds an embedded database, and of embedded databases that are forked or never closed."""
 
+import asyncio
 import errno
 import gc
 import os
@@ -12,6 +13,7 @@ from pathlib import Path
 import pytest
 
 import txndb
+from txndb import aio
 from txndb.client.target import parse_target
 from txndb.host.platform import thread_names
 from txndb.server.disk.datadir import DataDir
@@ -196,12 +198,25 @@ def test_existing_data_directory_is_used_even_if_its_name_looks_like_an_address_
     assert parse_target(name).path == str(tmp_path / name)
 
 
-def test_malformed_startup_options_are_ignored_with_a_warning():
-    with txndb.connect(options={"options": "-c work_mem=7MB statement_timeout=5s -c lock_timeout"}) as conn:
-        assert conn.notices == [
-            "WARNING:  ignoring invalid start-up options: statement_timeout=5s -c lock_timeout"
-        ]
-        assert conn.execute("SHOW work_mem").fetchall() == [("7MB",)]
+@pytest.mark.parametrize(
+    ("options", "malformed"),
+    [
+        ("search_path=staging", "search_path=staging"),
+        ("-c work_mem 7MB", "-c work_mem 7MB"),
+        ("-c search_path=a, b", "b"),
+    ],
+)
+def test_malformed_startup_options_refuse_the_login(options, malformed):
+    with pytest.raises(txndb.Error, match=f"invalid start-up options: {malformed}") as refusal:
+        txndb.connect(options=options)
+    assert refusal.value.sqlstate == "42601"
+
+
+def test_target_that_is_none_is_not_taken_for_a_database_in_memory():
+    with pytest.raises(txndb.InterfaceError, match="the connection target is None"):
+        txndb.connect(None)
+    with pytest.raises(txndb.InterfaceError, match="the connection target is None"):
+        asyncio.run(aio.connect(None, autocommit=True))
 
 
 @pytest.mark.process

@@ -51,6 +51,11 @@ def test_url_is_parsed_into_hosts_path_and_database(
     assert (target.hosts, target.path, target.database) == (hosts, path, database)
 
 
+def test_url_with_a_password_but_no_host_creates_no_directory() -> None:
+    with pytest.raises(sa.exc.ArgumentError, match="has a password but no host"):
+        sa.create_engine("txndb://app:secret@/shop")
+
+
 @pytest.mark.parametrize("version", [15, 18])
 def test_rows_and_table_definitions_persist_after_the_sqlalchemy_engine_is_disposed(
     tmp_path: Path, version: int

@@ -20,7 +20,7 @@ from txndb.client.placeholders import Parameters
 from txndb.client.protocol_session import ProtocolSession, read_arguments
 from txndb.client.queries import Query, query_text
 from txndb.client.rows import RowFactory, row_format_of
-from txndb.client.target import Route, TargetName
+from txndb.client.target import Omitted, Route, TargetName
 from txndb.client.waiting import Steps
 from txndb.client.wire import RawResult, chunks_of
 from txndb.pgwire.backend import NotificationResponse
@@ -173,7 +173,7 @@ class Connection(ConnectionState):
 
 
 async def connect(
-    target: TargetName | None = None,
+    target: TargetName | Omitted | None = Omitted.TARGET,
     *,
     paramstyle: str = "pyformat",
     autocommit: bool = False,

@@ -23,7 +23,7 @@ from txndb.client.placeholders import Parameters
 from txndb.client.protocol_session import ConnectOptions, ProtocolSession, read_arguments
 from txndb.client.queries import Query, query_text
 from txndb.client.rows import RowFactory, row_format_of
-from txndb.client.target import Route, TargetName
+from txndb.client.target import Omitted, Route, TargetName
 from txndb.client.waiting import BLOCKING, Steps, finish
 from txndb.client.wire import RawResult, chunks_of
 from txndb.pgwire.backend import NotificationResponse
@@ -229,7 +229,7 @@ class Connection(ConnectionState):
 
 
 def connect(
-    target: TargetName | None = None,
+    target: TargetName | Omitted | None = Omitted.TARGET,
     *,
     paramstyle: str = "pyformat",
     autocommit: bool = False,
@@ -250,7 +250,7 @@ def connect(
 ) -> Connection:
     """Open a connection.
 
-    `target` is None or ":memory:" for an in-memory database, which ends with its last connection; a path for an
+    `target` is omitted or ":memory:" for an in-memory database, which ends with its last connection; a path for an
     embedded database in that directory; or `txndb://[user@]host[:port][,host[:port]…]/database` for a cluster, where
     the next host takes over when one fails. `options` are session parameters, such as {"statement_timeout": "5s"}.
     `memory` is the memory budget of an embedded database, such as "512MB". `route` is a tablespace and a group

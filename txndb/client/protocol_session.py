@@ -42,7 +42,7 @@ from txndb.client.placeholders import Parameters, place
 from txndb.client.prepared import PreparedStatements
 from txndb.client.queries import Query, query_text
 from txndb.client.routing import dialer_for
-from txndb.client.target import Route, Target, TargetName, directory_hint, parse_route, parse_target
+from txndb.client.target import Omitted, Route, Target, TargetName, directory_hint, parse_route, parse_target
 from txndb.client.values import BYTEA_OID, adapt, text_bytes
 from txndb.client.waiting import Waiter
 from txndb.client.wire import NextChunk, OpenCopy, RawResult, Wire
@@ -76,7 +76,7 @@ class ConnectOptions(msgspec.Struct, frozen=True):
 
 
 def read_arguments(
-    target: TargetName | None,
+    target: TargetName | Omitted | None,
     paramstyle: str = "pyformat",
     autocommit: bool = False,
     user: str | None = None,
@@ -97,6 +97,12 @@ def read_arguments(
         raise InterfaceError("database and dbname mean the same: give only one of them")
     if isinstance(options, str):
         options = {"options": options}
+    if target is None and not parameters:
+        raise InterfaceError(
+            'the connection target is None: name a server or a directory, or write ":memory:" for a temporary database'
+        )
+    if isinstance(target, Omitted):
+        target = None
     parsed = parse_target(target, read_keyword_arguments(parameters) if parameters else None)
     if memory is not None and not parsed.embedded:
         raise InterfaceError("memory applies only to an embedded database; start a server with --memory")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 import ipaddress
 import os
 import re
@@ -68,6 +69,12 @@ TargetName: TypeAlias = str | bytes | os.PathLike[str] | os.PathLike[bytes]
 Pairs: TypeAlias = list[tuple[str, str]]
 Route: TypeAlias = tuple[str, int | str | UUID]
 """The name of a tablespace, and a group key in it."""
+
+
+class Omitted(enum.Enum):
+    """The default target of `connect`. None is no default, because it is also what an unset variable gives."""
+
+    TARGET = enum.auto()
 
 
 class Target(msgspec.Struct, frozen=True):

@@ -23,6 +23,6 @@ def startup_settings(parameters: Mapping[str, str]) -> dict[str, str]:
     return settings
 
 
-def ignored_options(options: str) -> str:
+def malformed_options(options: str) -> str:
     """Return the parts of the parameter `options` that set nothing."""
     return " ".join(_OPTION.sub(lambda option: option[0] if option[2] is None else "", options).split())

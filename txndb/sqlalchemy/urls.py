@@ -10,6 +10,7 @@ from typing import Any, Final
 from urllib.parse import urlencode
 
 from sqlalchemy.engine import URL
+from sqlalchemy.exc import ArgumentError
 
 from txndb.client.keywords import KEYWORDS
 from txndb.client.tls_options import TlsOptions
@@ -27,12 +28,16 @@ def arguments_of(url: URL) -> dict[str, Any]:
     hosts = [_with_port(host, url.port) for host in url.host.split(",")] if url.host else []
     hosts += query.pop("host", ())
     remote = bool(hosts or url.port)
+    if url.password is not None and not remote:
+        raise ArgumentError(
+            "the URL has a password but no host: name the server, or leave out the password for an embedded database"
+        )
     keywords = _OF_CLUSTERS if remote else _OF_DIALING
     dialing = {name: query.pop(name)[-1] for name in keywords if name in query}
     database = query.pop("database", (None,))[-1]
     authority = ",".join(hosts) or f":{url.port}"
     return {
-        "target": f"txndb://{authority}?{urlencode(dialing)}" if remote else url.database or None,
+        "target": f"txndb://{authority}?{urlencode(dialing)}" if remote else url.database or ":memory:",
         "database": (url.database or database) if remote else database,
         "user": url.username,
         "password": url.password,

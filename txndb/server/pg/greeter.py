@@ -20,9 +20,9 @@ from txndb.server.pg.contract import NewSession
 from txndb.server.pg.login import Handshake
 from txndb.server.pg.startup import (
     NEWEST_PROTOCOL_MINOR,
+    check_options,
     error_response,
     greeting,
-    ignored_options_warning,
     notice_response,
     session_options,
     wants_replication,
@@ -126,7 +126,7 @@ class Greeter:
         if message.minor > protocol_minor or unknown:
             self._stream.out.append(backend.negotiate_protocol_version(protocol_minor, unknown))
         async with self._handshake.authenticate(user, database):
-            warning = ignored_options_warning(message.parameters)
+            check_options(message.parameters)
             if self._server.draining:
                 raise _shutting_down()
             process_id, secret = connection.register(protocol_minor)
@@ -137,7 +137,7 @@ class Greeter:
                 session, self._handshake.connection(), is_walsender=is_walsender, reports_state=reports_state
             )
             reported = session.parameters | ({STATE_PARAMETER: ""} if reports_state else {})
-            self._greet(session, greeting(user, reported, process_id, secret) + warning)
+            self._greet(session, greeting(user, reported, process_id, secret))
 
     def _answer_ping(self, subject: str) -> TxndbError | None:
         """Return why this node cannot serve the session that a ping asks about, or None."""

@@ -9,7 +9,7 @@ from txndb.errors import PLAN_CHANGED, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.host.silence import keep_probing
 from txndb.pgwire import backend
-from txndb.pgwire.options import PROTOCOL_OPTION_PREFIX, ignored_options, startup_settings
+from txndb.pgwire.options import PROTOCOL_OPTION_PREFIX, malformed_options, startup_settings
 from txndb.sql.replication.commands import physical_replication_error
 from txndb.sql.replication.plugin import Options
 from txndb.sql.session.api import Notice
@@ -57,19 +57,14 @@ def session_options(parameters: dict[str, str]) -> tuple[str, dict[str, str], li
     return parameters.get("database") or DEFAULT_DATABASE, startup_settings(parameters), unknown
 
 
-def ignored_options_warning(parameters: dict[str, str]) -> bytes:
-    """Return a NoticeResponse if a part of the start-up parameter `options` sets nothing, and otherwise no bytes."""
-    rest = ignored_options(parameters.get("options", ""))
-    if not rest:
-        return b""
-    fields = (
-        ("S", "WARNING"),
-        ("V", "WARNING"),
-        ("C", SqlState.SYNTAX_ERROR),
-        ("M", f"ignoring invalid start-up options: {rest}"),
-        ("H", "Write -c name=value for each parameter, with a backslash before each space in a value."),
-    )
-    return backend.response(b"N", fields)
+def check_options(parameters: dict[str, str]) -> None:
+    """Raise 42601 if a part of the start-up parameter `options` sets nothing."""
+    if malformed := malformed_options(parameters.get("options", "")):
+        raise sql_error(
+            SqlState.SYNTAX_ERROR,
+            f"invalid start-up options: {malformed}",
+            hint="Write -c name=value for each parameter, with a backslash before each space in a value.",
+        )
 
 
 def wants_replication(parameters: dict[str, str]) -> bool:
