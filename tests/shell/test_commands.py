@@ -469,3 +469,37 @@ def test_ef_puts_the_edited_function_in_the_query_buffer(run: Run, monkeypatch: 
     monkeypatch.setenv("PSQL_EDITOR", f"{sys.executable} editor.py")
     script = "BEGIN; CREATE FUNCTION line_number() RETURNS int LANGUAGE sql AS 'SELECT 100';\n"
     assert run(script + "\\ef line_number() 1\n\\g\nSELECT line_number();") == ("line_number\n4\n", "")
+
+
+def test_conditional_ends_a_script_although_errors_do_not(run: Run) -> None:
+    output, messages = run(
+        "\\set ON_ERROR_STOP off\nSELECT 1 AS a;\n\\if false\nSELECT 2;\n\\endif\nSELECT 3;\n"
+    )
+    assert (output, messages) == ("a\n1\n", "a.sql:3: \\if is not supported\n")
+
+
+def test_prompt_skips_a_conditional_up_to_its_end(database: Connection) -> None:
+    output = list[str]()
+    runner = Runner(database, Display("csv", output.append), lambda _: None, dispatch)
+    runner.typed_data = lambda: iter(())
+    for line in (
+        "\\if :a",
+        "SELECT 1;",
+        "\\if :b",
+        "\\endif",
+        "\\else",
+        "\\echo 2",
+        "SELECT",
+        "\\endif",
+        "SELECT 3 AS a;",
+    ):
+        runner.feed(f"{line}\n")
+    assert "".join(output) == "a\n3\n"
+
+
+def test_json_format_keeps_the_digits_of_documents_in_arrays(run: Run) -> None:
+    number = "0.12345678901234567890123"
+    output, _ = run(
+        f"""\\pset format json\nSELECT ARRAY['{{"a": {number}}}', NULL]::jsonb[] b, ARRAY[['{number}']]::json[] j;"""
+    )
+    assert f'{{"b":[{{"a":{number}}},null],"j":[[{number}]]}}' in output

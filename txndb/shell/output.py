@@ -14,12 +14,12 @@ import msgspec
 from prompt_toolkit.utils import get_cwidth
 
 from txndb.client import NUMBER, Cursor, DataError, Error
+from txndb.client.loading import load_array
 
 NULL: Final = "NULL"
 FORMATS: Final = ("table", "csv", "json", "vertical", "unaligned")
 _BOOL_OID: Final = 16
 _PANEL_WIDTH_MAX: Final = 60
-_JSON_OIDS: Final = (114, 3802)
 _JSON_STRING_OR_SPACE: Final = re.compile(r'("(?:[^"\\]++|\\.)*+"?)|[ \t\r\n]++')
 _CSV_SPECIAL: Final = re.compile(r'[,"\r\n]')
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
@@ -119,7 +119,11 @@ def _json(cursor: Cursor, names: list[str]) -> str:
     A value that JSON or Python cannot hold (NaN, infinity, bytes, intervals) is the server's text, as in row_to_json.
     """
     keys = [_encode_json(name).decode() for name in names]
-    json_columns = [index for index, column in enumerate(cursor.description or ()) if column[1] in _JSON_OIDS]
+    json_columns = [
+        (index, _JSON_LOADERS[column[1]])
+        for index, column in enumerate(cursor.description or ())
+        if column[1] in _JSON_LOADERS
+    ]
     lines = []
     raw = list(cursor._rows[cursor._at :])
     for values in raw:
@@ -130,18 +134,25 @@ def _json(cursor: Cursor, names: list[str]) -> str:
             row = texts
         assert row is not None
         shown = [text if _is_text_only(value) else value for value, text in zip(row, texts, strict=True)]
-        for index in json_columns:  # The driver would round a document's numbers to floats.
-            if (document := texts[index]) is not None:
-                shown[index] = msgspec.Raw(_on_one_line(document))
+        for index, load in json_columns:  # The driver would round a document's numbers to floats.
+            if (document := values[index]) is not None:
+                shown[index] = load(document)
         members = zip(keys, shown, strict=True)
         pairs = ",".join([f"{key}:{_encode_json(value).decode()}" for key, value in members])
         lines.append(f"  {{{pairs}}}")
     return "[\n" + ",\n".join(lines) + ("\n]\n" if lines else "]\n")
 
 
-def _on_one_line(document: str) -> str:
+def _on_one_line(document: bytes) -> msgspec.Raw:
     """Remove the white space between the tokens of a JSON document."""
-    return _JSON_STRING_OR_SPACE.sub(lambda match: match[1] or "", document)
+    return msgspec.Raw(_JSON_STRING_OR_SPACE.sub(lambda match: match[1] or "", document.decode()))
+
+
+_JSON_LOADERS: Final[dict[int, Callable[[bytes], object]]] = {
+    **dict.fromkeys((114, 3802), _on_one_line),
+    **dict.fromkeys((199, 3807), load_array(_on_one_line)),
+}
+"""The loaders of json and jsonb, and of their arrays, by their oids."""
 
 
 def _is_text_only(value: object) -> bool:

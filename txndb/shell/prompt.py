@@ -107,7 +107,8 @@ def interact(runner: Runner) -> None:
     )
 
     def prompt() -> str:
-        return f"{runner.conn.where}{_MARKS[runner.conn.status]}> "
+        mark = "@" if runner.open_conditionals else _MARKS[runner.conn.status]
+        return f"{runner.conn.where}{mark}> "
 
     runner.typed_data = _copy_data
     while True:
@@ -118,5 +119,6 @@ def interact(runner: Runner) -> None:
                 runner.feed(line)
         except (KeyboardInterrupt, Failed):
             runner.buffer = ""
+            runner.open_conditionals = 0
         except (EOFError, Quit):
             return

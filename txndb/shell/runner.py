@@ -5,6 +5,7 @@ Invariants:
 2. An interrupted statement is cancelled at the server (by the driver) and the connection stays usable.
 3. The data of a COPY in a script is never run as statements, also when the COPY has failed.
 4. A script never continues in a new session, except through `\\c`. At the prompt, a new session is announced.
+5. No branch of psql's unsupported `\\if` runs. It ends a script, and the prompt skips to the matching `\\endif`.
 """
 
 from __future__ import annotations
@@ -69,6 +70,8 @@ class Runner:
         """
         self.buffer = ""
         """The text entered so far of a statement that has not been terminated yet."""
+        self.open_conditionals = 0
+        r"""The number of `\if` blocks within which the prompt skips its input."""
         self.last = ""
         self.last_error = ""
         r"""The most recent error of a statement, as `\errverbose` shows it."""
@@ -144,12 +147,32 @@ class Runner:
             text, command = split_command(text)
         found, rest = spans(text) if ";" in line else ([], 0)
         self.buffer = "" if is_blank(text[rest:]) else text[rest:]
+        if self.open_conditionals:
+            self._skip(command)
+            return
         for start, end in found:
             self._run_part(text, start, end, number)
-        if command:
+        if _command_name(command) == "\\if":
+            self._line = number
+            self._skip(command)
+        elif command:
             self._line = number
             self._dispatch(self, command)
             self._announce_new_session()
+
+    def _skip(self, command: str) -> None:
+        """Discard a line of a conditional block. `command` is its backslash command, if it has one."""
+        self.buffer = ""
+        name = _command_name(command)
+        if not self.interactive:
+            self.fail("\\if is not supported")
+            raise Failed  # Ignore ON_ERROR_STOP: both branches would run.
+        if not self.open_conditionals:
+            self.fail("\\if is not supported: input is skipped until \\endif or Ctrl-C")
+        if name == "\\if":
+            self.open_conditionals += 1
+        elif name == "\\endif":
+            self.open_conditionals -= 1
 
     def replace_buffer(self, text: str) -> None:
         """Take text from an editor in place of the buffer, and run the statements that are complete."""
@@ -279,6 +302,10 @@ class Runner:
         self.names_stale |= tag.startswith(_CHANGES_NAMES)
         if self.interactive or self.display.options.is_human_readable:
             self.warn(f"{tag}\n")
+
+
+def _command_name(command: str) -> str:
+    return "".join(command.rstrip("; ").split(maxsplit=1)[:1])
 
 
 def explain(error: OSError) -> str:
