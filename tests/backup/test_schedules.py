@@ -265,3 +265,20 @@ def test_equivalent_cron_expressions_give_the_same_next_run_time(expression, equ
     for day in range(7):
         after_us = day * 86_400_000_000
         assert next_time(expression, after_us) == next_time(equivalent, after_us)
+
+
+def test_existing_schedule_stops_writing_plain_backups_once_a_store_is_encrypted(world):
+    async def has_encrypted_store():
+        return True
+
+    world.at(1, "CREATE SCHEDULE unasked FOR BACKUP TABLE t INTO 'a' RECURRING '2' FULL BACKUP ALWAYS")
+    world.at(
+        1,
+        "CREATE SCHEDULE asked FOR BACKUP TABLE t INTO 'b' WITH unencrypted RECURRING '2' FULL BACKUP ALWAYS",
+    )
+    for number in (1, 2, 3):
+        world.node(number).sql.services.has_encrypted_store = has_encrypted_store
+    after_jobs(world, 4)
+    outcomes = """SELECT DISTINCT description LIKE '%unencrypted%', error_code FROM txndb_internal.jobs
+        WHERE schedule_id > 0 AND status <> 'running' ORDER BY 1"""
+    assert world.at(1, outcomes) == [(False, "55000"), (True, None)]

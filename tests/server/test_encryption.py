@@ -8,6 +8,7 @@ import sys
 from contextlib import closing
 
 import pytest
+from click.testing import CliRunner
 
 import txndb
 from tests.support.encrypted_disks import count_in_image, mounted_image, new_key, write_keys
@@ -15,6 +16,7 @@ from tests.support.waiting import wait_until
 from txndb.errors import StoreError
 from txndb.server.disk.encryption import INNER, RECORD, EncryptedDirectory
 from txndb.server.disk.encryption_keys import KeyFile
+from txndb.shell.cli import main
 from txndb.tools.localcluster import LocalCluster
 
 MARK = "a secret row"
@@ -254,3 +256,24 @@ def test_machine_with_two_processes_rotates_on_sighup_and_can_be_repaired(shared
         cluster.restart(node)
         assert query(node, "TABLE t") == [(1,)]
     assert is_locked(directory)
+
+
+@pytest.mark.process
+def test_no_node_makes_a_plain_backup_of_an_encrypted_store_unasked(directory, tmp_path):
+    def schedule(name, options=""):
+        return f"CREATE SCHEDULE {name} FOR BACKUP INTO '{tmp_path / name}' {options} RECURRING '@yearly'"
+
+    with LocalCluster(directory.path, 1) as cluster:
+        (plain,) = cluster.nodes
+        encrypted = cluster.define_node(["--encryption-key-file", str(directory.key_file)])
+        cluster.restart(encrypted)
+        for node in (encrypted, plain):
+            for statement in (f"BACKUP INTO '{tmp_path / 'b'}'", schedule("later")):
+                with pytest.raises(txndb.Error, match="or the option unencrypted") as refusal:
+                    query(node, statement)
+                assert refusal.value.sqlstate == "55000"
+        command = ["backup", "create", str(tmp_path / "b"), "--url", str(encrypted.directory / "data")]
+        assert "or --unencrypted" in CliRunner().invoke(main, command).output
+        assert CliRunner().invoke(main, [*command, "--unencrypted"]).exit_code == 0
+        assert query(plain, f"BACKUP INTO '{tmp_path / 'c'}' WITH encryption_key = '{'ab' * 32}'")
+        cluster.kill()

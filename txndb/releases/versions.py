@@ -27,5 +27,7 @@ class Since:
     """A role, database or routine may store `none` as its `txndb.compatibility`."""
     CORRECTION_JOBS: Final = 23
     """A job corrects the definitions that were stored with a wrong meaning, and rebuilds their indexes."""
+    UNENCRYPTED_BACKUPS: Final = 23
+    """Nodes say whether their stores are encrypted, and keep the option `unencrypted` of a schedule."""
     ONE_CATALOG: Final = 23
     """A stored definition may read the former columns of the catalog, and its functions whose columns have changed."""

@@ -201,6 +201,7 @@ class NodeProcess:
     async def _start(self) -> ReadyInfo:
         from txndb.cluster.members.old_clusters import check_held_version
         from txndb.server.access.setup import Access
+        from txndb.server.encrypted_stores import report_encryption
         from txndb.server.founding import FoundingGuard, must_be_asked_for
         from txndb.server.reload import Reloader
 
@@ -240,6 +241,7 @@ class NodeProcess:
         environment.has_peers = lambda: bool(transport.peers)
         self._node = node = await self._open_node(environment)
         transport.oldest_release = lambda: node.identity.promised_version
+        report_encryption(node, is_encrypted=config.encryption is not None)
         self._reloader = Reloader(node, access, config.encryption, stderr_event)
         if self._parent is not None:
             self._parent.on_listening(self._advertised(rpc))

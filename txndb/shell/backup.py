@@ -30,6 +30,9 @@ _FLAGS: Final = {
     "WITH skip_missing_foreign_keys": "use --skip-missing-foreign-keys",
     "WITH skip_unmatched_localities": "with --skip-unmatched-localities",
     "WITH allow_other_cluster.": "with --allow-other-cluster.",
+    "WITH encryption_key = '…', encryption_passphrase = '…' or unencrypted": (
+        "with --key-file, --passphrase-file or --unencrypted"
+    ),
 }
 
 _location = click.argument(
@@ -179,6 +182,9 @@ def command() -> None:
 @click.option(
     "--allow-other-cluster", is_flag=True, help="Allow a LOCATION that holds backups of another cluster."
 )
+@click.option(
+    "--unencrypted", is_flag=True, help="Allow a backup without a key of encrypted data directories."
+)
 @_detached
 @_encryption
 def create(
@@ -190,12 +196,14 @@ def create(
     at: str | None,
     no_hold: bool,
     allow_other_cluster: bool,
+    unencrypted: bool,
     detached: bool,
     secret: list[str],
 ) -> None:
     """Back up the cluster while it serves."""
     into = "LATEST IN " * incremental + quote_literal(location)
     options = ["no_hold"] * no_hold + ["allow_other_cluster"] * allow_other_cluster + ["detached"] * detached
+    options += ["unencrypted"] * unencrypted
     _run(url, f"BACKUP {_target(databases, tables)} INTO {into}{_as_of(at)}{_with(options + secret)}")
 
 

@@ -49,6 +49,7 @@ _ALL_STATEMENTS: Final = ("BACKUP", "RESTORE", "SHOW")
 _OPTIONS: Final[dict[str, tuple[tuple[str, ...], bool]]] = {
     "no_hold": (("BACKUP",), False),
     "allow_other_cluster": (("BACKUP",), False),
+    "unencrypted": (("BACKUP",), False),
     "detached": (("BACKUP", "RESTORE"), False),
     "details": (("SHOW",), False),
     "check_files": (("SHOW",), False),
@@ -138,6 +139,10 @@ def check_options(node: BackupStatement) -> None:
             )
     if sum(name in (PASSPHRASE_OPTION, KEY_OPTION) for name, _ in node.options) > 1:
         raise sql_error(SqlState.SYNTAX_ERROR, f"give only one {PASSPHRASE_OPTION} or {KEY_OPTION}")
+    if "unencrypted" in dict(node.options) and dict(node.options).keys() & {PASSPHRASE_OPTION, KEY_OPTION}:
+        raise sql_error(
+            SqlState.SYNTAX_ERROR, 'option "unencrypted" cannot be given with a passphrase or key'
+        )
 
 
 async def open_archive(session: Session, node: BackupStatement) -> Archive:
@@ -182,6 +187,7 @@ async def backup_details(session: Session, node: BackupStatement, archive: Archi
         is_incremental=node.latest,
         no_hold="no_hold" in options,
         allow_other_cluster="allow_other_cluster" in options,
+        unencrypted="unencrypted" in options,
     )
 
 

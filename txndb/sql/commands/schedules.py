@@ -31,7 +31,7 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.types.datetime.interval import parse_interval
 from txndb.sql.types.representations import NAME_BYTES_MAX
-from txndb.sql.workers.backup_job import check_same_target, latest_backup, schedule_marker
+from txndb.sql.workers.backup_job import check_encryption, check_same_target, latest_backup, schedule_marker
 from txndb.sql.workers.job_runner import owner_of
 from txndb.txn.api import Txn
 from txndb.txn.run import run
@@ -114,6 +114,7 @@ async def create_schedule(
     if not _may_create(session, node, schedule, await read_schedules(services.kv.snapshot())):
         return Result("CREATE SCHEDULE", COLUMNS, [])
     details = await backup_details(session, node.backup, archive)
+    await check_encryption(services, details)
     with reading(services, None) as block:
         details.target.resolve(await block.catalog_use.tracking_catalog(), None)
     check_same_target(archive, await latest_backup(services, archive, details), details.target)

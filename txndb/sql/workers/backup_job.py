@@ -18,6 +18,7 @@ from txndb.errors import DiskFullError, SnapshotTooOldError, SqlError, TxndbErro
 from txndb.errors.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind
 from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
+from txndb.releases.versions import Since
 from txndb.sql.backup.archive import STARTED, Archive, BackupWriter, Manifest, name_prefix
 from txndb.sql.backup.backup import BackupCheckpoint, BackupCopy, copied_tables
 from txndb.sql.backup.memory import BackupMemory
@@ -72,6 +73,20 @@ class BackupDetails(LocationDetails, kw_only=True):
     no_hold: bool
     allow_other_cluster: bool
     plan: BackupPlan | None = None
+    unencrypted: bool = False
+    """Whether a backup without a key is wanted although the data directories are encrypted."""
+
+
+async def check_encryption(services: SqlServices, details: BackupDetails) -> None:
+    """Raise 55000 if a backup would write an encrypted store's data in plain text, without being asked to."""
+    if details.key or details.unencrypted or services.has_encrypted_store is None:
+        return
+    if await services.has_encrypted_store():
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            "the cluster's data is encrypted, so a backup needs a key, a passphrase or the option unencrypted",
+            hint="Ask for the backup WITH encryption_key = '…', encryption_passphrase = '…' or unencrypted.",
+        )
 
 
 async def latest_backup(services: SqlServices, archive: Archive, details: BackupDetails) -> Manifest | None:
@@ -185,6 +200,7 @@ async def start_backup(
 ) -> list[Manifest] | int:
     """Take a backup, as of `read_ts` or else now, and return its manifest. If it is detached, return its job's id."""
     services = session.services
+    await check_encryption(services, details)
     plan = details.plan = await _make_plan(
         services, archive, details, await latest_backup(services, archive, details), read_ts
     )
@@ -258,6 +274,9 @@ async def _plan_scheduled(
     It is a full backup if the schedule calls for one, or if there is no usable earlier backup for an incremental one to
     build on.
     """
+    # An older node that starts a schedule's job drops the field `unencrypted`.
+    if services.kv.version_in_use >= Since.UNENCRYPTED_BACKUPS:
+        await check_encryption(services, details)
     schedule = await read_schedule(services.kv.snapshot(), claim.record.schedule_id)
     time = services.kv.clock.time
     now_us = time.now_us()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable, Hashable
+from collections.abc import Awaitable, Callable, Hashable
 from functools import partial
 from typing import Any, Final, Generic, Protocol, TypeVar
 from weakref import WeakValueDictionary
@@ -201,7 +201,11 @@ class SqlServices:
         self.search_worker: Worker | None = None
         """Runs the long searches of regular expressions."""
         self.columnar = ColumnarCopies()
+        self.may_keep_old_results: Callable[[int], bool] = lambda _database_id: True
+        """Returns whether a database may have definitions that an upgrade cannot correct."""
         self.feed: ChangeFeed
+        self.has_encrypted_store: Callable[[], Awaitable[bool]] | None = None
+        """Returns whether a node has an encrypted data directory. Only a server can have one, and sets this."""
         self.old_formats: OldFormats
         """The node sets these two before the first session."""
         self.settings = {
