@@ -2,6 +2,7 @@
 
 import asyncio
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -10,6 +11,7 @@ from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.frozen import old_database, starting_as
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.releases.versions import BINARY_VERSION, PREVIOUS_VERSION
+from txndb.shell.migrate import compatibility
 from txndb.upgrades import correction_job
 
 COLUMNS = """t text DEFAULT 'a12', c citext DEFAULT 'a', a int[] DEFAULT '{1}', r real DEFAULT 250000,
@@ -401,6 +403,37 @@ def test_held_cluster_stores_only_what_the_previous_release_computes_alike():
         await run(session, "ALTER TABLE t ADD h numeric GENERATED ALWAYS AS (10.0 ^ n) STORED")
         assert await rows(session, "SELECT g = 0, f(n) > 0, h > 0 FROM t WHERE k = 1") == [(True, True, True)]
         assert await rows(session, "INSPECT DATABASE") == []
+
+    run_async(scenario())
+
+
+def test_migration_asks_for_the_results_of_15_only_while_the_source_has_them():
+    async def changes(source, target):
+        sides = []
+        for session in (source, target):
+            versions = await rows(session, compatibility._VERSIONS)
+            sides.append(
+                SimpleNamespace(
+                    is_txndb=True, rows={compatibility._VERSIONS: versions}.get, value=lambda _: "d"
+                )
+            )
+        return [statement.partition(" FUNCTION_")[2] for statement in compatibility.version_changes(*sides)]
+
+    async def scenario():
+        database = await old_database(22, POWERS, held_at=PREVIOUS_VERSION)
+        upgraded = await database.session()
+        await run(upgraded, "ALTER TABLE t ADD g numeric GENERATED ALWAYS AS (10.0 ^ n) STORED")
+        await database.upgrade(BINARY_VERSION)
+        await run(upgraded, "CREATE DATABASE d")
+        await run(upgraded, "CREATE DATABASE asked FUNCTION_VERSION 15 UNACCENT_VERSION 15")
+        target = await database.session("d")
+        await correct(database)
+        assert await changes(upgraded, target) == ["VERSION 15 STEMMER_VERSION 15 UNACCENT_VERSION 15"]
+        await run(upgraded, "ALTER TABLE t DROP g")
+        await correct(database)
+        assert await changes(upgraded, target) == ["VERSION 18 STEMMER_VERSION 15 UNACCENT_VERSION 15"]
+        asked = await database.session("asked")
+        assert await changes(asked, target) == ["VERSION 15 STEMMER_VERSION 18 UNACCENT_VERSION 15"]
 
     run_async(scenario())
 

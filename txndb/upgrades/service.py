@@ -41,6 +41,11 @@ class Upgrades:
         self._troubles: dict[str, str] = {}
         self._last_round_us = -REFRESH_US
         self._is_running = False
+        services.may_keep_old_results = self._may_keep_old_results
+
+    def _may_keep_old_results(self, database_id: int) -> bool:
+        is_surveyed = database_id in self._survey.catalog.descriptors
+        return not is_surveyed or any(kept.database_id == database_id for kept in self._findings.kept)
 
     async def resolve(self, loaded: Catalog, known: Catalog | None = None) -> Catalog:
         return await texts.resolve_catalog(self._services.virtual, with_quoted_paths(loaded, known), known)

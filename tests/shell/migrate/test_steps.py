@@ -14,7 +14,7 @@ from tests.support.migrations import LEFTOVERS, migrate, sql
 from tests.support.postgres.server import OLDEST_PEER_VERSION, REFERENCE_VERSION, postgres_program
 from tests.support.waiting import wait_until
 from txndb.shell.migrate import cutover
-from txndb.shell.migrate.address import connection_string, parse_url
+from txndb.shell.migrate.address import connection_string, parse_url, parse_url_for_peer
 from txndb.shell.migrate.cli import INTERRUPTED_EXIT_CODE, command
 from txndb.shell.migrate.compatibility import offer_compatibility
 from txndb.shell.migrate.database import Database
@@ -238,12 +238,16 @@ def test_url_is_converted_to_an_equivalent_libpq_connection_string():
     }
 
 
-def test_url_for_the_other_server_can_leave_out_the_certificates_of_the_environment(monkeypatch):
+def test_other_server_gets_only_the_certificate_files_that_the_url_names(monkeypatch):
     monkeypatch.setenv("PGSSLROOTCERT", "local.crt")
-    url = "postgresql://u@one/d?sslmode=require"
+    monkeypatch.setenv("PGSSLMODE", "verify-full")
+    url = "postgresql://u@one/d?sslcert=theirs.crt"
     assert "local.crt" in connection_string(parse_url(url, "URL"), with_secrets=True)
-    text = connection_string(parse_url(f"{url}&libpq_env=0", "URL"), with_secrets=True)
-    assert conninfo_to_dict(text).keys() == {"host", "port", "user", "dbname", "sslmode"}
+    given = conninfo_to_dict(connection_string(parse_url_for_peer(url, "URL"), with_secrets=True))
+    assert {name: value for name, value in given.items() if name.startswith("ssl")} == {
+        "sslmode": "verify-full",
+        "sslcert": "theirs.crt",
+    }
 
 
 def test_splitting_a_dump_keeps_a_create_rule_with_several_actions_in_one_statement():

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import os
+from typing import Final
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from txndb.client import InterfaceError
 from txndb.client.target import Target, parse_target
@@ -12,6 +13,8 @@ from txndb.client.tls_options import TlsOptions
 from txndb.client.variables import VariableError
 from txndb.shell.migrate.errors import MigrationError
 from txndb.text.connection_strings import format_keyword_string, without_secrets
+
+_FILE_OPTIONS: Final = ("sslrootcert", "sslcrl", "sslcrldir", "sslcert", "sslkey")
 
 
 def parse_url(url: str, what: str) -> Target:
@@ -34,6 +37,14 @@ def parse_url(url: str, what: str) -> Target:
             "Use postgresql://user@host:port/database with libpq's parameters, and percent-encode special characters.",
         )
     return address
+
+
+def parse_url_for_peer(url: str, what: str) -> Target:
+    """Like `parse_url`, for a server, which has none of the files that this machine's variables name."""
+    address = parse_url(url, what)
+    written = parse_target(url, [("libpq_env", "0")]).tls
+    files = {name: getattr(written, name) for name in _FILE_OPTIONS if getattr(address.tls, name) != "system"}
+    return replace(address, tls=replace(address.tls, **files))
 
 
 def connection_string(address: Target, *, with_secrets: bool) -> str:

@@ -17,7 +17,7 @@ from txndb.client.results import Row
 from txndb.client.stored_passwords import find_in_file
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.shell.migrate.address import connection_string, parse_url
+from txndb.shell.migrate.address import connection_string, parse_url, parse_url_for_peer
 from txndb.shell.migrate.errors import MigrationError, StatementError
 from txndb.sql.types.text.strings import quote_ident
 
@@ -97,8 +97,9 @@ class Database:
         self.side = side
         self._url = url
         self._lock_count = 0
-        self._address_for_peer = parse_url(url_for_peer, f"--{side}-address") if url_for_peer else None
         self.address = parse_url(url, f"{side.upper()}_URL")
+        self.has_address_for_peer = bool(url_for_peer)
+        self._address_for_peer = parse_url_for_peer(url_for_peer or url, f"--{side}-address")
         if not self.address.password:
             self.address = replace(
                 self.address, password=os.environ.get(f"TXNDB_{side.upper()}_PASSWORD", "")
@@ -159,12 +160,10 @@ class Database:
     def close(self) -> None:
         self.connection.close()
 
-    @property
-    def has_address_for_peer(self) -> bool:
-        return self._address_for_peer is not None
-
     def connection_string_for_peer(self) -> str:
-        address = self._address_for_peer or self.address
+        address = self._address_for_peer
+        if not self.has_address_for_peer:
+            address = replace(self.address, tls=address.tls)
         if not address.password and address.passfile:
             address = replace(address, password=find_in_file(address, 0).password)
         if not address.password and address.user == self.address.user:

@@ -8,6 +8,8 @@ from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.catalog.tablespaces import check_default_tablespace
 from txndb.sql.session.configuration.settings import Settings, warn_if_misleading
 from txndb.sql.session.transactions import Transactions
+from txndb.sql.types.corrections import Correction
+from txndb.sql.types.postgres_versions import POSTGRES_18
 
 TRANSACTION_PARAMETERS: Final = {
     name: SETTINGS[name].default
@@ -17,6 +19,7 @@ TRANSACTION_PARAMETERS: Final = {
 
 DATABASE_VERSION_SETTINGS: Final = (
     "txndb.function_version",
+    "txndb.results_version",
     "txndb.stemmer_version",
     "txndb.unaccent_version",
 )
@@ -37,6 +40,8 @@ class FunctionParameters:
             return context.parameters[key]
         if key in ("lc_collate", "lc_ctype"):
             return context.info.locale.get(key.replace("lc_", "dat")) or context.settings.show(name)
+        if key == "txndb.results_version":
+            return str(self._results_version())
         if key in DATABASE_VERSION_SETTINGS:
             versions = context.functions.catalog.database_versions(context.info.database_id)
             return str(getattr(versions, key.removeprefix("txndb.")))
@@ -50,6 +55,18 @@ class FunctionParameters:
         if key == "transaction_deferrable":
             return context.settings.get(key if key in context.settings.values else f"default_{key}")
         return context.settings.show(name)
+
+    def _results_version(self) -> int:
+        """Return FUNCTION_VERSION, or 18 for an upgraded database whose definitions have all got those results."""
+        services = self._context.services
+        catalog = self._context.functions.catalog
+        database_id = self._context.info.database_id
+        is_corrected = (
+            catalog.corrections_of(database_id, services.kv.version_in_use) >= Correction.RESULTS_OF_18
+        )
+        if is_corrected and not services.may_keep_old_results(database_id):
+            return POSTGRES_18.major
+        return catalog.database_versions(database_id).function_version
 
     def described(self, name: str) -> tuple[str, str]:
         """Return a parameter's value and the value that RESET would give it, both in the base unit."""
