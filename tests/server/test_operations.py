@@ -88,7 +88,8 @@ def test_backups_rotations_and_a_replacement_give_clients_no_error(tmp_path, obj
         admin, _, leaving = cluster.nodes
         wait_replicated(cluster.nodes)
         value(admin, "CREATE TABLE payments (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), purpose text)")
-        schedule = f"CREATE SCHEDULE s FOR BACKUP INTO '{LOCATION}' RECURRING '* * * * *'"
+        secret = f"encryption_key = '{'5a' * 32}'"
+        schedule = f"CREATE SCHEDULE s FOR BACKUP INTO '{LOCATION}' WITH {secret} RECURRING '* * * * *'"
         value(admin, f"{schedule} WITH SCHEDULE OPTIONS first_run = 'now', retention = '1 day'")
         with ThreadPoolExecutor(2) as pool:
             clients = [pool.submit(pay, cluster, keyring, stop) for _ in range(2)]
@@ -116,6 +117,9 @@ def test_backups_rotations_and_a_replacement_give_clients_no_error(tmp_path, obj
         count = sum(client.result() for client in clients)
         assert count > PAYMENTS_PER_CONNECTION and value(admin, "SELECT count(*) FROM payments") == count
         take_scheduled_backup(admin)
-        value(admin, f"RESTORE TABLE payments FROM LATEST IN '{LOCATION}' WITH new_table_name = 'restored'")
+        value(
+            admin,
+            f"RESTORE TABLE payments FROM LATEST IN '{LOCATION}' WITH new_table_name = 'restored', {secret}",
+        )
         assert value(admin, "SELECT count(*) FROM restored") == count
         assert not count_in_image(disk, MARK.encode())
