@@ -18,6 +18,11 @@ from tests.support.releases import LAST_RELEASE, extract
 ROOT = Path(__file__).parents[1]
 GENERATED_PAGES = ("docs/reference/metrics.md", "docs/reference/settings.md")
 SYSTEM_TABLES_PAGE = "docs/reference/system-tables.md"
+ANNOUNCED_BREAKS = [
+    f"no longer true: {module}.connect has the default target=None"
+    for module in ("txndb.aio", "txndb.client", "txndb")
+]
+"""The breaks since the last release, for which the changelog has the upgrade steps."""
 
 
 @pytest.fixture(scope="module")
@@ -38,7 +43,7 @@ def test_imports_and_commands_of_the_last_release_are_kept(last_release):
     pytest.importorskip("dask")
     earlier = interface_in(last_release)
     assert {"txndb.Cursor.fetchmany", "txndb backup restore", "txndb start --store"} <= set(earlier.offered)
-    assert interface_in(ROOT).breaks_of(earlier) == []
+    assert interface_in(ROOT).breaks_of(earlier) == ANNOUNCED_BREAKS
 
 
 @pytest.mark.old_releases

@@ -194,3 +194,10 @@ def test_join_and_locality_options_are_parsed_as_lists() -> None:
 def test_multi_line_error_is_formatted_as_one_line() -> None:
     error = StoreError("refused\n\tIs it running?", hint="See\nthere.")
     assert explain(error) == "refused Is it running?. See there."
+
+
+def test_empty_node_off_loopback_does_not_start_without_init(tmp_path) -> None:
+    """The host 127.1 is on loopback, but the node cannot tell."""
+    addresses = ("--sql", "127.1:0", "--rpc", "127.0.0.1:0", "--http", "127.0.0.1:0")
+    code, stderr = start("--data", str(tmp_path), "--insecure", *addresses)
+    assert code == 1 and "creates a cluster only with --init" in stderr

@@ -159,6 +159,11 @@ class Cache(Generic[Entry]):
 class SqlServices:
     """The services of one node. `wall_us` is microseconds since the Unix epoch, and randomness is injected."""
 
+    has_encrypted_store: Callable[[], Awaitable[bool]] | None = None
+    """Returns whether a node has an encrypted data directory. Only a server can have one, and sets this."""
+    may_keep_old_results: Callable[[int], bool]
+    """Returns whether a database may have definitions that an upgrade cannot correct. `txndb.upgrades` sets this."""
+
     def __init__(
         self,
         kv: KV,
@@ -201,11 +206,7 @@ class SqlServices:
         self.search_worker: Worker | None = None
         """Runs the long searches of regular expressions."""
         self.columnar = ColumnarCopies()
-        self.may_keep_old_results: Callable[[int], bool] = lambda _database_id: True
-        """Returns whether a database may have definitions that an upgrade cannot correct."""
         self.feed: ChangeFeed
-        self.has_encrypted_store: Callable[[], Awaitable[bool]] | None = None
-        """Returns whether a node has an encrypted data directory. Only a server can have one, and sets this."""
         self.old_formats: OldFormats
         """The node sets these two before the first session."""
         self.settings = {
