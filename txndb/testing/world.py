@@ -482,7 +482,7 @@ class SimulatedCluster(Cluster):
 def _connect_options(
     paramstyle: str, autocommit: bool, compatibility: str | None, options: Mapping[str, str] | None
 ) -> ConnectOptions:
-    return read_arguments(None, paramstyle, autocommit, options=options, compatibility=compatibility)[1]
+    return read_arguments(":memory:", paramstyle, autocommit, options=options, compatibility=compatibility)[1]
 
 
 __all__ = ["SimulatedCluster", "WorldError"]
