@@ -269,7 +269,7 @@ def test_viewing_or_signaling_another_users_session_requires_privileges(root, ke
     watch = f"SELECT state, query FROM pg_stat_activity WHERE pid = {pid}"
     assert rows(ann, watch) == [(None, "<insufficient privilege>")]
     assert is_denied(ann, f"SELECT pg_terminate_backend({pid})")
-    assert rows(connect("keeper"), f"SELECT pg_cancel_backend({pid})") == [(True,)]
+    assert rows(connect("keeper", password="secret"), f"SELECT pg_cancel_backend({pid})") == [(True,)]
     root.execute("GRANT pg_monitor, pg_signal_backend TO ann")
     assert rows(ann, watch) == [("idle", "ALTER ROLE keeper PASSWORD ?")]
     assert rows(ann, f"SELECT pg_cancel_backend({pid})") == [(True,)]
