@@ -1,5 +1,7 @@
 """The past shows a role only what it could read both then and now, and a restored copy revives no grant."""
 
+from contextlib import ExitStack, closing
+
 import pytest
 
 from tests.support.backup.databases import code, now, rows
@@ -186,3 +188,24 @@ def test_a_restored_database_has_the_latest_privileges(world, root):
             " UNION ALL SELECT lomacl::text FROM pg_largeobject_metadata",
         )
     assert ["ann=" in acl for (acl,) in acls] == [False] * 5
+
+
+@pytest.mark.parametrize("hops", [1, 2])
+def test_a_chosen_time_stays_restricted_when_it_is_exported(world, root, ann, hops):
+    root.execute("GRANT SELECT ON t TO ann; ALTER ROLE ann LOGIN")
+    then = now(root)
+    root.execute("DELETE FROM t")
+    world.wait(10)
+    with ExitStack() as stack:
+        reader = stack.enter_context(closing(world.connect(1, user="ann", autocommit=True)))
+        reader.execute(f"BEGIN {then}")
+        for _ in range(hops):
+            ((snapshot,),) = rows(reader, "SELECT pg_export_snapshot()")
+            reader = stack.enter_context(closing(world.connect(1, user="ann", autocommit=True)))
+            reader.execute(f"BEGIN READ ONLY; SET TRANSACTION SNAPSHOT '{snapshot}'")
+        root.execute("GRANT pg_read_history TO ann")
+        ann.execute(f"BEGIN READ ONLY; SET TRANSACTION SNAPSHOT '{snapshot}'")
+        assert len(rows(ann, "TABLE t")) == 2
+        ann.execute("ROLLBACK")
+        root.execute("REVOKE pg_read_history FROM ann")
+        assert code(reader, "TABLE t") == DENIED

@@ -111,7 +111,7 @@ class OtherTimes(NamedTuple):
     now: Catalog | None = None
     """The present catalog, if privileges have changed since the reader's transaction began."""
     chosen: ChosenTime | None = None
-    """This is None if the snapshot is the transaction's own, or an imported one."""
+    """This is None if the snapshot is the transaction's own, or that of an exporter without the clause."""
 
 
 class Catalog:

@@ -17,7 +17,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import Timestamp
 from txndb.sql.parse import ast
-from txndb.sql.session.blocks.block import WEAK_LEVELS, Block
+from txndb.sql.session.blocks.block import CHOSEN_TIME_ENDING, WEAK_LEVELS, Block
 from txndb.sql.session.blocks.present_privileges import chosen_time
 from txndb.sql.session.parameters import TRANSACTION_PARAMETERS
 from txndb.sql.session.planning.asof import as_of_timestamp
@@ -64,13 +64,12 @@ def _new_block(transactions: Transactions, modes: ast.TransactionModes, params: 
     )
 
 
-async def _load_historical_catalog(block: Block) -> None:
+async def _load_historical_catalog(block: Block, *, is_chosen: bool = True) -> None:
     """If the transaction reads at a past timestamp, load the catalog as of that time for all its statements
     (rule S2).
     """
     if block.snapshot is not None and (read_ts := block.snapshot.timestamp) is not None:
-        is_imported = block.shared_snapshots is not None
-        chosen = None if is_imported else await chosen_time(block.services, read_ts, role_id=None)
+        chosen = await chosen_time(block.services, read_ts, role_id=None) if is_chosen else None
         await block.catalog_use.current_catalog(past=True, chosen=chosen)
 
 
@@ -118,24 +117,29 @@ async def import_snapshot(transactions: Transactions, block: Block, identifier: 
         raise sql_error(SqlState.UNDEFINED_OBJECT, f'snapshot "{identifier}" does not exist', hint=hint)
     if exporter.database_id != info.database_id:
         raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "cannot import a snapshot from a different database")
-    await use_snapshot(transactions, block, Timestamp(exporter.snapshots[identifier]))
+    read_ts = Timestamp(exporter.snapshots[identifier])
+    await use_snapshot(transactions, block, read_ts, is_chosen=identifier.endswith(CHOSEN_TIME_ENDING))
 
 
-async def use_snapshot(transactions: Transactions, block: Block, read_ts: Timestamp) -> None:
+async def use_snapshot(
+    transactions: Transactions, block: Block, read_ts: Timestamp, *, is_chosen: bool = False
+) -> None:
     """Make a transaction that has not started read at `read_ts`, which stays protected from garbage collection."""
     new_block = transactions.new_block(explicit=True, read_only=True, at=read_ts, isolation=block.isolation)
     new_block.shared_snapshots = {"": read_ts}
-    await _replace_block(transactions, block, new_block)
+    await _replace_block(transactions, block, new_block, is_chosen=is_chosen)
 
 
-async def _replace_block(transactions: Transactions, block: Block, new_block: Block) -> None:
+async def _replace_block(
+    transactions: Transactions, block: Block, new_block: Block, *, is_chosen: bool = True
+) -> None:
     new_block.explicit = block.explicit
     new_block.start_settings = block.start_settings
     new_block.seen_s = block.seen_s
     transactions.current = new_block
     block.counts = None  # To the client, both are one transaction.
     await block.rollback()
-    await _load_historical_catalog(new_block)
+    await _load_historical_catalog(new_block, is_chosen=is_chosen)
 
 
 async def set_parameter(

@@ -58,6 +58,8 @@ ERRORS_WITHOUT_DATA = (RetryError, QueryCanceledError, UnavailableError)
 """Errors that reveal nothing about the data read, so they can be reported without checking that the reads were
 consistent.
 """
+CHOSEN_TIME_ENDING: Final = "-2"
+"""Marks an exported snapshot of AS OF SYSTEM TIME, whose importers need what that clause needs (rule S2)."""
 SAVEPOINT_BYTES: Final = 1024
 COPIED_ENTRY_BYTES: Final = 48
 """The memory of each setting and constraint mode that a savepoint copies."""
@@ -341,7 +343,8 @@ class Block:
             snapshot_ts = self.txn.snapshot.timestamp
         else:
             snapshot_ts = (self.snapshot or kv.snapshot()).fix()
-        shared[identifier := f"{process_id:08X}-{snapshot_ts:016X}-1"] = snapshot_ts
+        ending = CHOSEN_TIME_ENDING if self.catalog_use.has_chosen_time else "-1"
+        shared[identifier := f"{process_id:08X}-{snapshot_ts:016X}{ending}"] = snapshot_ts
         return identifier
 
     def _become_snapshot(self, txn: Txn) -> Timestamp:

@@ -87,6 +87,7 @@ class CatalogUse:
         "catalog",
         "definitions",
         "follows_privileges",
+        "has_chosen_time",
         "hidden_indexes",
         "lease",
         "lock_wait_us",
@@ -142,6 +143,8 @@ class CatalogUse:
         self._last_checks: tuple[Callable[[Catalog], Awaitable[None]], ...] = ()
         self.follows_privileges = False
         """Whether each statement needs the present privileges too, once the transaction reads at a fixed timestamp."""
+        self.has_chosen_time = False
+        """Whether the snapshot's timestamp stems from AS OF SYSTEM TIME."""
         self._present_privileges: PresentPrivileges | None = None
         self.session: SessionInfo | None = None
         """The session whose statements are charged with the waits for metadata locks."""
@@ -178,6 +181,7 @@ class CatalogUse:
             age = self.txn.age if self.txn is not None else None
             if past:
                 self._state.reads_past = True
+                self.has_chosen_time = chosen is not None
                 lease = await leases.acquire_at(self._view)
                 if today is None:
                     today = self._present = await _present_catalog(self._services)
