@@ -3,6 +3,7 @@
 import pytest
 
 from tests.support.sql.harness import Database, error_of, new_session, outcome, rows, run_async
+from txndb.sql.ddl.relations import indexes
 
 
 @pytest.mark.parametrize(
@@ -61,5 +62,29 @@ def test_index_over_composite_values_with_a_nondeterministic_collation_is_refuse
         ):
             assert (await error_of(session, statement)).code == "0A000"
         await rows(session, "CREATE UNIQUE INDEX ON people (((who).name))")
+
+    run_async(check())
+
+
+def test_such_an_index_of_an_earlier_release_can_be_maintained(monkeypatch):
+    async def check():
+        session = await new_session()
+        for sql in (
+            "CREATE COLLATION folded (provider = icu, locale = 'und-u-ks-level2', deterministic = false)",
+            "CREATE TYPE label AS (name text COLLATE folded)",
+            "CREATE TABLE plain (v text UNIQUE)",
+        ):
+            await rows(session, sql)
+        with monkeypatch.context() as patch:  # Release 0.22 accepted these indexes.
+            patch.setattr(indexes, "check_key_types", lambda c, before: None)
+            await rows(session, "CREATE TABLE t (k label PRIMARY KEY, v label)")
+            await rows(session, "CREATE INDEX i ON t (v)")
+        for sql in ("REINDEX TABLE t", "ALTER INDEX i RENAME TO j", "TRUNCATE t"):
+            await rows(session, sql)
+        for sql in (
+            "CREATE UNIQUE INDEX ON t (v)",
+            "ALTER TABLE plain ALTER v TYPE label USING ROW(v)::label",
+        ):
+            assert "nondeterministic" in (await error_of(session, sql)).message
 
     run_async(check())

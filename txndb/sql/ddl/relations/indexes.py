@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.scalar.collations import find_collation
-from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, column_type
+from txndb.sql.catalog.descriptors import ColumnDesc, Descriptor, IndexDesc, TableDesc, column_type
 from txndb.sql.catalog.inheritance import children_of, storage_tables_of
 from txndb.sql.catalog.key_versions import has_outdated_keys, without_key_version
 from txndb.sql.catalog.range_types import range_types
@@ -190,11 +190,10 @@ def check_key_types(c: DdlContext, before: Catalog) -> None:
                     type_ = type_by_oid(column.type_oid)
                     message = f'data type {type_} has no default operator class for access method "btree"'
                     raise sql_error(SqlState.UNDEFINED_OBJECT, message)
-                is_new = not isinstance(old, TableDesc) or index not in old.all_indexes
                 if (
-                    is_new
-                    and column.fields
+                    column.fields
                     and with_equality_of_fields(c.catalog, column_type(column)).collation
+                    and not _was_indexed_alike(old, index, column)
                 ):
                     raise FeatureNotSupportedError(
                         "indexes over composite values with a nondeterministic collation are not supported",
@@ -206,6 +205,15 @@ def check_key_types(c: DdlContext, before: Catalog) -> None:
                     raise FeatureNotSupportedError(
                         "indexes over ranges with an ICU collation are not supported"
                     )
+
+
+def _was_indexed_alike(old: Descriptor | None, index: IndexDesc, column: ColumnDesc) -> bool:
+    """Return whether a table already had such an index on this column, as before a TRUNCATE, REINDEX or RENAME."""
+    return (
+        isinstance(old, TableDesc)
+        and any((one.columns, one.unique) == (index.columns, index.unique) for one in old.all_indexes)
+        and old.column_at(column.position).type_oid == column.type_oid
+    )
 
 
 def _has_collated_ranges(catalog: Catalog, column: ColumnDesc) -> bool:
