@@ -269,7 +269,7 @@ def test_advisory_locks_count_against_the_budget(server: Server) -> None:
     assert run(client, "SELECT count(pg_advisory_lock(g)) FROM generate_series(1, 100) g") == "53200"
 
 
-def test_notifications_that_do_not_fit_are_dropped_and_reported(
+def test_listener_whose_notifications_do_not_fit_loses_its_connection(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Each sending statement overdraws the full budget for a moment. A periodic check then would end the listener.
@@ -284,8 +284,9 @@ def test_notifications_that_do_not_fit_are_dropped_and_reported(
     for _ in range(8):
         assert not run(sender, "SELECT pg_notify('c', repeat('x', 7000) || g) FROM generate_series(1, 30) g")
     replies = listener.put(frontend.query("COMMIT"))
-    [warning] = [reply.fields["M"] for reply in replies if isinstance(reply, NoticeResponse)]
-    assert sum(isinstance(reply, NotificationResponse) for reply in replies) + int(warning.split()[0]) == 480
+    assert sum(isinstance(reply, NotificationResponse) for reply in replies) < 480
+    error = last_words(listener)
+    assert (error["S"], error["C"]) == ("FATAL", "57P02")
 
 
 def test_sessions_count_a_shared_syntax_tree_once_and_not_after_deallocate(server: Server) -> None:

@@ -15,11 +15,11 @@ from txndb.sql.backup import template
 from txndb.sql.catalog.buckets import bucket_starts
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import descriptor_bytes
+from txndb.sql.catalog.unpublished_rows import unpublished_by
 from txndb.sql.commands.prepare import bind_arguments, prepared_query
 from txndb.sql.ddl.context import DdlContext, DdlOutcome
 from txndb.sql.ddl.dispatch import STATEMENTS, run_ddl
 from txndb.sql.ddl.objects.database_users import wait_for_disconnects
-from txndb.sql.ddl.objects.unpublished_rows import refuse_unpublishing
 from txndb.sql.ddl.placement.spans import find_index, split_keys
 from txndb.sql.ddl.relations.indexes import tables_to_reindex
 from txndb.sql.executor.constraints.constraint_queue import run_after_checks
@@ -214,7 +214,7 @@ async def ddl_in(
         ):  # A function that it called has moved to a newer version.
             catalog = catalog.rebased(outcome.before, catalog_use.catalog)
         if written_ids := {table_id for table_id, event in block.table_events if isinstance(event, Changes)}:
-            await refuse_unpublishing(c.txn, catalog_use.catalog, catalog, sorted(written_ids))
+            block.unpublished += tuple(unpublished_by(catalog_use.catalog, catalog, sorted(written_ids)))
         session.services.disk_reserve.check(c, node, catalog_use.catalog, catalog)
         _count_definitions(session, block, catalog)
         if isinstance(node, ast.CreateTable | ast.CreateTableAs) and c.info.temporary:

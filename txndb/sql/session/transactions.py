@@ -30,6 +30,7 @@ from txndb.errors import (
 from txndb.errors.retry_causes import RetryCause
 from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.leases import Age
+from txndb.sql.catalog.unpublished_rows import refuse_unpublishing
 from txndb.sql.executor.constraints.pending_checks import run_deferred_checks
 from txndb.sql.session.api import Result
 from txndb.sql.session.blocks.block import WEAK_LEVELS, Block, SavepointMark
@@ -239,6 +240,10 @@ class Transactions:
             if self.before_commit is not None or block.deferred.waiting:
                 await self._run_or_roll_back(block, self._run_pre_commit(block))
             block.advisory_lease = self.context.locks.advisory_lease
+            if block.unpublished:
+                assert block.txn is not None and catalog_use.catalog is not None
+                refusal = refuse_unpublishing(block.txn, catalog_use.catalog, block.unpublished)
+                await self._run_or_roll_back(block, refusal)
             writes_policy = False
             if catalog_use.own_ddl or block.policy_changes:
                 writes_policy = await self._run_or_roll_back(block, write_policy(block))

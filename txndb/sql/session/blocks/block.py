@@ -30,6 +30,7 @@ from txndb.sql.catalog.descriptors import ExtensionDesc, SubscriptionDesc, Table
 from txndb.sql.catalog.leases import Age
 from txndb.sql.catalog.open_objects import NONE_OPEN, OpenObjects, after_rollback
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.unpublished_rows import Unpublished
 from txndb.sql.catalog.uses import NO_KEYS, Keys
 from txndb.sql.catalog.virtual import EndsWithTransaction
 from txndb.sql.executor.deferred import Deferred, Mark
@@ -75,6 +76,7 @@ class SavepointMark(msgspec.Struct, kw_only=True):
     catalog: Catalog | None
     audited: tuple[str, ...]
     policy_changes: tuple[PolicyChange, ...]
+    unpublished: tuple[Unpublished, ...]
     deferred: Mark
     pending_notifies: int
     table_events: int
@@ -125,6 +127,7 @@ class Block:
         "table_events",
         "time_us",
         "txn",
+        "unpublished",
         "view",
         "writes_refused",
     )
@@ -157,6 +160,7 @@ class Block:
         """Audit lines to log after the commit."""
         self.policy_changes: tuple[PolicyChange, ...] = ()
         """The zones and cluster settings that the commit will store."""
+        self.unpublished: tuple[Unpublished, ...] = ()
         self.savepoints: list[SavepointMark] = []
         self.open_objects = NONE_OPEN  # The descriptors of large objects.
         self.key_changes: KeyChanges | None = (
@@ -560,6 +564,7 @@ class Block:
             catalog=self.catalog_use.catalog,
             audited=self.audited,
             policy_changes=self.policy_changes,
+            unpublished=self.unpublished,
             deferred=self.deferred.mark(),
             pending_notifies=len(self.pending_notifies or ()),
             key_changes=self.key_changes.write_count if self.key_changes else 0,
@@ -610,6 +615,7 @@ class Block:
             self.open_objects = after_rollback(self.open_objects, savepoint.open_objects)
         self.audited = savepoint.audited
         self.policy_changes = savepoint.policy_changes
+        self.unpublished = savepoint.unpublished
         if self.key_changes is not None:
             self.key_changes.undo_after(savepoint.key_changes)
         self.deferred.back_to(savepoint.deferred)
