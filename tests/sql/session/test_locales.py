@@ -9,6 +9,8 @@ DEPENDENT = {
         "SELECT '12,50'::money",
         "SELECT t::money FROM amounts",
         "SELECT m::text FROM amounts",
+        "SELECT m || '' FROM amounts",
+        "SELECT quote_literal(m) FROM amounts",
         "SELECT m::numeric FROM amounts",
         "SELECT ARRAY[m]::text FROM amounts",
         "SELECT to_json(m) FROM amounts",

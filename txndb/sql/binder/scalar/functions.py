@@ -27,7 +27,7 @@ from txndb.sql.binder.scalar.collations import (
 )
 from txndb.sql.binder.scalar.corrections import as_defined
 from txndb.sql.binder.scalar.letter_case import for_letter_case
-from txndb.sql.binder.scalar.locales import with_checked_template
+from txndb.sql.binder.scalar.locales import with_checked_locale
 from txndb.sql.binder.scalar.revisions import revised, with_bound_semantics, with_national_type
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import role_name
@@ -176,7 +176,7 @@ def _call(st: BindContext, args: Sequence[Expr], found: builtin.Function) -> Cal
         never_null=found.never_null,
         is_unlike_stored=is_unlike_stored,
     )
-    return with_checked_template(st, call)
+    return with_checked_locale(st, call)
 
 
 def _user_ranges(st: BindContext, args: Sequence[Expr]) -> tuple[RangeTypes, ...]:

@@ -2,7 +2,7 @@
 
 | Collation | Letter case and character classes |
 |---|---|
-| "C", "POSIX", `ucs_basic`, and the locale C of the provider `builtin` | Only ASCII has letters. |
+| "C", as of the type `name`, "POSIX", `ucs_basic`, and the locale C of `builtin` | Only ASCII has letters. |
 | ICU | ICU maps whole texts by the rules of the language, so that ß becomes SS. |
 | `pg_unicode_fast` | Whole texts are mapped, alike for all languages. |
 | any other | Each character is mapped to one. In Turkish and Azerbaijani, the dot of an i stays. |
@@ -13,6 +13,7 @@ which knows the usual function by its name takes it for that.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -23,15 +24,24 @@ from txndb.sql.binder.scalar.collations import follows_collations
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import recorded
 from txndb.sql.functions.definition import Function, SetFunction
-from txndb.sql.plan.expr import Expr
+from txndb.sql.plan.expr import Const, Expr
 from txndb.sql.types import lettercase, regexes
-from txndb.sql.types.collations import ASCII_COLLATIONS, DEFAULT, FULL_CASE_LOCALE, derived, is_system_locale
+from txndb.sql.types.collations import (
+    ASCII_COLLATIONS,
+    DEFAULT,
+    FULL_CASE_LOCALE,
+    Collation,
+    derived,
+    is_system_locale,
+)
 from txndb.sql.types.core import BPCHAR, NAME, TEXT
 from txndb.sql.types.text import patterns
 
 _ILIKE: Final = {"~~*": patterns.like, "!~~*": patterns.not_like}
 _REGEX_OPERATORS: Final = ("~", "!~", "~*", "!~*")
 _TEXT_OIDS: Final = (TEXT.oid, BPCHAR.oid, NAME.oid)
+_OF_NAMES: Final = Collation("C")
+_CLASS_OR_OPTION: Final = re.compile(r"\\|\[:|\(\?")
 _DOTTED_LANGUAGES: Final = ("tr", "az")
 
 Mappings = Mapping[str, Callable[[str], str]]
@@ -43,7 +53,7 @@ def for_letter_case(st: BindContext, found: Function, args: Sequence[Expr]) -> F
     if not (is_regex or is_mapping or found.name in _ILIKE) or found.args[0] not in _TEXT_OIDS:
         return found
     rule, mappings = _rule_of(st, args)
-    if not rule or (is_regex and rule != "ascii"):
+    if not rule or (is_regex and (rule != "ascii" or _names_no_letters(found, args[1]))):
         return found
     # No release has stored other results of `pg_unicode_fast` for the mappings.
     if not ((is_mapping and rule == "full") or follows_collations(st)):
@@ -64,9 +74,17 @@ def _is_regex(found: Function) -> bool:
     return is_substring or found.name in _REGEX_OPERATORS or found.name.startswith("regexp_")
 
 
+def _names_no_letters(found: Function, pattern: Expr) -> bool:
+    """Return whether a match is the same under every collation, because it has no class and does not ignore case."""
+    if found.name not in ("~", "!~") or not isinstance(pattern, Const):
+        return False
+    return not _CLASS_OR_OPTION.search(pattern.value or "")
+
+
 def _rule_of(st: BindContext, args: Sequence[Expr]) -> tuple[str, Mappings]:
     """Return the name and the mappings of the arguments' rule. The usual rule has no name."""
-    collation = derived(arg.type.collation for arg in args) or st.collation or DEFAULT
+    given = (arg.type.collation or (_OF_NAMES if arg.type.oid == NAME.oid else None) for arg in args)
+    collation = derived(given) or st.collation or DEFAULT
     locale, builtin_locale = collation.locale, collation.builtin_locale
     is_icu = bool(locale) and not is_system_locale(collation.name)
     if collation.name == DEFAULT.name:

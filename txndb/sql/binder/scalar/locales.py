@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.plan.expr import Call, Const
 from txndb.sql.types.context import Locales
-from txndb.sql.types.core import NUMERIC, TEXT
+from txndb.sql.types.core import MONEY, NUMERIC, TEXT
 
 _WITH_TEMPLATES: Final = ("to_char", "to_number", "to_date", "to_timestamp")
 _LITERAL_TEXT: Final = re.compile(r'\\"|"(?>[^"\\]++|\\.)*+"?', re.DOTALL)
@@ -23,10 +23,14 @@ _NUMBER_FIELDS: Final = re.compile("SG|PL|[DGL]")
 _TRANSLATED: Final = re.compile("TM|tm")
 
 
-def with_checked_template(st: BindContext, call: Call) -> Call:
-    """Make a call of `to_char` or the like fail if its template needs a locale that the session has set."""
+def with_checked_locale(st: BindContext, call: Call) -> Call:
+    """Make a call fail if it prints money, or has a template, that needs a locale which the session has set."""
     locales = st.context.styles.locales
-    if call.name not in _WITH_TEMPLATES or len(call.args) < 2 or not any(locales):
+    if not any(locales):
+        return call
+    if call.type.oid == TEXT.oid and any(MONEY.oid in (arg.type.oid, arg.type.element) for arg in call.args):
+        locales.check_money()
+    if call.name not in _WITH_TEMPLATES or len(call.args) < 2:
         return call
     value, template = call.args
     is_number = call.type.oid == NUMERIC.oid or value.type.category == "N"
