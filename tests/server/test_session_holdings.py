@@ -283,9 +283,9 @@ def test_listener_whose_notifications_do_not_fit_loses_its_connection(
     _hold_setting(listener, 2300 * KB)
     for _ in range(8):
         assert not run(sender, "SELECT pg_notify('c', repeat('x', 7000) || g) FROM generate_series(1, 30) g")
-    replies = listener.put(frontend.query("COMMIT"))
-    assert sum(isinstance(reply, NotificationResponse) for reply in replies) < 480
-    error = last_words(listener)
+    replies = listener.send_and_wait_for(ErrorResponse, frontend.query("COMMIT"))
+    assert 0 < sum(isinstance(reply, NotificationResponse) for reply in replies) < 480
+    error = error_in(replies)
     assert (error["S"], error["C"]) == ("FATAL", "57P02")
 
 

@@ -301,7 +301,7 @@ class Estimator:
         return OTHER if columns_of(condition) else 1.0
 
     def _operator_selectivity(self, condition: Call, finder: RestrictionFinder | None) -> float:
-        name = condition.name
+        name = condition.name.rpartition(" ")[2]  # A collation's variant of an operator has a prefix.
         if name in _MATCHES:
             default = MATCH
         elif name[1:] in _MATCHES and name[0] == "!":

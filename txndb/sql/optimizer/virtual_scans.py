@@ -71,7 +71,7 @@ def _keys(scan: lo.VirtualScan, condition: Expr) -> Iterator[ph.VirtualKey]:
             for side, value in ((left, right), (right, left)):
                 if (column := _position(scan, side, value.type, value)) is not None:
                     yield ph.VirtualKey(column, "list", (value,))
-        case Call(operator=True, name="~", args=(side, value)):
+        case Call(operator=True, name="~" | "ascii ~", args=(side, value)):
             if (column := _position(scan, side, value.type, value)) is not None:
                 yield ph.VirtualKey(column, "pattern", (value,))
         case Call(name="pg_table_is_visible", args=(Col() as oid,), needs="session") if (
