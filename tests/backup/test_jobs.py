@@ -196,7 +196,7 @@ def test_another_node_resumes_an_index_build_when_the_node_running_the_build_die
 def test_restore_that_lost_its_job_claim_does_not_overwrite_rows(canaries, monkeypatch):
     world, reads = with_chain(cluster_with_rows(*canaries)), recorded_reads(monkeypatch)
     _, task, job_id = run_partway(world, "RESTORE FROM 'b'", 0.05)
-    until(world, lambda: reads[-1].endswith("000005.data"))
+    until(world, lambda: reads[-1].endswith("000006.data"))
     # Advance until the restore is unpacking an earlier file, and is about to write its rows.
     world.loop.run_until_us(world.loop.now_us + 5_000)
     world.pause(2)

@@ -116,7 +116,7 @@ def test_M6_long_transactions_commit_to_ranges_in_which_they_held_no_lock(world:
         "CREATE SEQUENCE calls",
         "CREATE TABLE log (k int PRIMARY KEY)",
         f"""CREATE FUNCTION slow(k int) RETURNS int LANGUAGE plpgsql
-            AS $$ BEGIN PERFORM pg_sleep({2.5 * ttl_s}); RETURN k + nextval('calls') * 0; END $$""",
+            AS $$ BEGIN PERFORM pg_sleep({2.5 * ttl_s}); RETURN k + nextval('public.calls') * 0; END $$""",
         "CREATE MATERIALIZED VIEW summary AS SELECT slow(1) WITH NO DATA",
     )
     scripts = [

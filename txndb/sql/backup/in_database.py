@@ -38,9 +38,17 @@ async def _visit(c: DdlContext, database_id: int, work: Callable[[], T]) -> T:
     database = c.catalog.descriptors[database_id]
     assert isinstance(database, DatabaseDesc)
     routines = routines_of(c.env)
+    calls = routines.call_stack
 
     async def visit() -> T:
-        with routines.call_stack.visiting(c.catalog, database):
-            return work()
+        usual_path = calls.maintenance_path
+        # A superuser gains nothing by its own path, and a restore must not fail for a routine's unqualified names.
+        if c.acl_checker.superuser and c.info.parameters is not None:
+            calls.maintenance_path = c.info.parameters.show("search_path")
+        try:
+            with calls.visiting(c.catalog, database):
+                return work()
+        finally:
+            calls.maintenance_path = usual_path
 
     return await routines.entered(c.x, visit, None)
