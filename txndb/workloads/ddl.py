@@ -12,8 +12,8 @@ table or column, or a unique violation although all values are unique. So does a
 duplicates.
 
 The workload also runs these modules of `txndb.workloads`, each on its own tables: `forms` (indexes on equal values such
-as 1.0 and 1.00), `foreign_keys`, `tags` (concurrent index builds), `shelves` (partitions), and `books` (functions,
-triggers, types and views).
+as 1.0 and 1.00), `foreign_keys`, `rivals` (competing unique indexes), `periods` (temporal keys), `tags` (concurrent
+index builds), `shelves` (partitions), and `books` (functions, triggers, types and views).
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from txndb.workloads.books import Books
 from txndb.workloads.foreign_keys import ForeignKeyTables
 from txndb.workloads.forms import Forms
 from txndb.workloads.periods import TemporalTables
+from txndb.workloads.rivals import RivalIndexes
 from txndb.workloads.shelves import Shelves
 from txndb.workloads.tags import Tags
 
@@ -83,6 +84,7 @@ class Ddl:
         self._books = Books(Random(rng.random()))
         self._shelves = Shelves(Random(rng.random()))
         self._periods = TemporalTables(Random(rng.random()))
+        self._rivals = RivalIndexes(Random(rng.random()))
 
     async def set_up(self, client: SqlClient) -> None:
         await client.single(
@@ -101,6 +103,7 @@ class Ddl:
         await self._tags.set_up(client)
         await self._books.set_up(client)
         await self._shelves.set_up(client)
+        await self._rivals.set_up(client)
 
     async def operate(self, client: SqlClient) -> None:
         rng = client.rng
@@ -114,7 +117,7 @@ class Ddl:
             await self._write(client)
         if self._forms.rng.random() < _FORMS_SHARE:
             await self._forms.change(client)
-        for beside in (self._kin, self._tags, self._books, self._shelves, self._periods):
+        for beside in (self._kin, self._tags, self._books, self._shelves, self._periods, self._rivals):
             draw = beside.rng.random()
             if draw < _BESIDE_SHARE:
                 await beside.change(client)
@@ -129,6 +132,7 @@ class Ddl:
         await self._tags.compare(client)
         await self._books.compare(client)
         await self._shelves.compare(client)
+        await self._rivals.compare(client)
 
     def split_statement(self, rng: Random) -> str:
         return f"ALTER TABLE items SPLIT AT VALUES ({rng.randrange(-1, KEYS + 1)})"
@@ -143,6 +147,7 @@ class Ddl:
             + self._tags.problems
             + self._books.problems
             + self._shelves.problems
+            + self._rivals.problems
             + (problems if real_time else [p for p in problems if not p.startswith("4:")])
         )
 

@@ -9,6 +9,7 @@ from typing import Any, Final, cast
 from txndb.encoding.keys import GROUP_INDEX_ID, decode_table_prefix, encode_int, group_bucket
 from txndb.errors import RetryError
 from txndb.sim.broken.variants import Variant
+from txndb.sql.catalog import uses
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.newer_facts import NewerFacts
 from txndb.sql.catalog.store import sequence_key
@@ -173,6 +174,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "K13": [Variant(exclusion, "lock_guards", lambda groups, x: x.txn.guarded_view())],
     "K13-period": [Variant(foreign_keys, "_lock_periods", lambda keys, txn: asyncio.sleep(0))],
     "K15": [Variant(Reference, "existence_keys", _existence_keys_of_old_nodes)],
+    "K16": [Variant(uses, "moves_referenced_keys", lambda was, now: False)],
     "D11": [Variant(CatalogUse, "must_lock_reads", lambda self, plan: False), _WRITERS_NOT_SHUT_OUT],
     "D11-parent": [
         Variant(CatalogUse, "is_uncommitted", lambda self, table, foreign_key: False),

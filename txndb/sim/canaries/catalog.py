@@ -239,6 +239,11 @@ CANARIES: Final = (
         script="stories/K15_partition_locks",
     ),
     Canary(
+        "K16",
+        "a foreign key moves to another index beside an open transaction",
+        script="stories/K16_rival_indexes",
+    ),
+    Canary(
         "D11",
         "a migration at READ COMMITTED reads its table without locks",
         scene=MIGRATIONS,

@@ -77,6 +77,8 @@ _CONCERN_NO_OTHER_TABLE: Final = _CONCERN_NO_QUERY | {
     "row_security",
 }
 """The fields of a table that leave its keys and rows in place, and so the rows of other tables valid."""
+_REFERENCED_INDEX: Final = "referenced index"
+"""This counts as a field of a table, although it follows from the order and the validity of the indexes."""
 _FUNCTION_IDENTITY: Final = frozenset({"arguments", "result", "returns_set"})
 
 
@@ -243,10 +245,28 @@ def is_harmless(was: object, now: object) -> bool:
 
 
 def _changed_fields(was: msgspec.Struct, now: object) -> set[str]:
-    return {
+    changed = {
         field
         for field in was.__struct_fields__
         if field not in _HARMLESS
         and not (field == "valid" and getattr(now, field))
         and not is_harmless(getattr(was, field), getattr(now, field))
     }
+    if isinstance(was, TableDesc) and isinstance(now, TableDesc) and moves_referenced_keys(was, now):
+        changed.add(_REFERENCED_INDEX)
+    return changed
+
+
+def moves_referenced_keys(was: TableDesc, now: TableDesc) -> bool:
+    """Return whether a foreign key to the table would use another index after a change (rule K16).
+
+    Checks and removals lock keys of that index, so those from before the change would not meet those from after it.
+    """
+    if was.indexes == now.indexes and was.primary == now.primary:
+        return False
+    for index in (index for index in was.named_indexes if index.unique or index.temporal_key):
+        columns = was.referenced_columns(index)
+        before, after = (table.referenced_index(columns, bool(index.temporal_key)) for table in (was, now))
+        if before is not None and (after is None or after.id != before.id):
+            return True
+    return False
