@@ -9,6 +9,8 @@ from contextlib import closing, contextmanager
 from itertools import islice
 from random import Random
 
+import apsw
+import apsw.bestpractice
 import pytest
 
 from tests.support.breadth import first_seeds_in_gate
@@ -17,7 +19,7 @@ from txndb.errors import CorruptionError, StoreError
 from txndb.storage import sqlite, sqlite_writer
 from txndb.storage.memory import MemoryEngine
 from txndb.storage.sqlite import SqliteEngine
-from txndb.storage.sqlite_schema import DATABASE_NAME, INLINE_BYTES_MAX, PAGE_BYTES, connect
+from txndb.storage.sqlite_schema import DATABASE_NAME, INLINE_BYTES_MAX, PAGE_BYTES, connect, log_path
 from txndb.storage.sqlite_snapshots import Snapshot
 
 ALL = (b"", b"\xff" * 9)
@@ -362,3 +364,61 @@ def test_p3_commit_that_overflows_the_cache_is_recovered_entirely_or_not_at_all(
             log.write(bytes(512))
     with closing(SqliteEngine(str(tmp_path / "crashed"))) as restarted:
         assert list(restarted.iterate(*ALL)) == (before if is_torn else after)
+
+
+def flip_bit(path, offset):
+    with open(path, "r+b") as file:
+        os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, offset)[0] ^ 1]), offset)
+
+
+@pytest.mark.parametrize("damaged_commit", [0, 1])
+@pytest.mark.parametrize("copied", ["nothing", "half", "all"])
+def test_damaged_log_never_mixes_old_and_new_pages(tmp_path, monkeypatch, copied, damaged_commit):
+    live, crashed = tmp_path / "live" / DATABASE_NAME, tmp_path / "crashed" / DATABASE_NAME
+    with closing(SqliteEngine(str(live.parent))) as engine:
+        load(engine, 500, value_bytes=100)
+    with closing(SqliteEngine(str(live.parent))) as engine:
+        states = []
+        log_sizes = []
+        for count, value_bytes in ((10, 101), (500, 102)):
+            states.append(list(engine.iterate(*ALL)))
+            log_sizes.append(log_path(live).stat().st_size)
+            load(engine, count, value_bytes)
+        states.append(list(engine.iterate(*ALL)))
+        old_pages = live.read_bytes()
+        if copied == "half":  # The crash comes before the end of the copy is recorded.
+            monkeypatch.setattr("txndb.storage.sqlite_copies.CopyRecord.finish", lambda record: None)
+        if copied != "nothing":
+            engine._writer.copy_log()
+        shutil.copytree(live.parent, crashed.parent)
+    monkeypatch.undo()
+    if copied == "half":
+        crashed.write_bytes(crashed.read_bytes()[: 6 * PAGE_BYTES] + old_pages[6 * PAGE_BYTES :])
+    flip_bit(log_path(crashed), log_sizes[damaged_commit] + 1000)
+    if copied == "nothing" or (copied, damaged_commit) == ("all", 0):
+        with closing(SqliteEngine(str(crashed.parent))) as engine:
+            assert list(engine.iterate(*ALL)) == states[damaged_commit if copied == "nothing" else -1]
+    else:
+        for _ in range(2):  # A refusal must leave the evidence in place.
+            with pytest.raises(CorruptionError, match=r"store\.db-wal has lost commits"):
+                SqliteEngine(str(crashed.parent))
+
+
+def test_commit_numbers_may_wrap_around(tmp_path, monkeypatch):
+    monkeypatch.setattr("txndb.storage.sqlite_copies.COMMIT_NUMBERS", 8)
+    for count in range(1, 12):
+        with closing(SqliteEngine(str(tmp_path / str(count - 1)))) as engine:
+            assert len(list(engine.iterate(*ALL))) == count - 1
+            load(engine, count)
+            shutil.copytree(tmp_path / str(count - 1), tmp_path / str(count))
+
+
+def test_connection_hooks_of_the_program_do_not_reach_the_store(tmp_path, monkeypatch):
+    hooked = []
+    monkeypatch.setattr(apsw, "connection_hooks", [apsw.bestpractice.connection_wal, hooked.append])
+    for count in (1, 2):
+        with closing(SqliteEngine(str(tmp_path))) as engine:
+            load(engine, count)
+            assert len(list(engine.iterate(*ALL))) == count
+    with closing(apsw.Connection("")) as own:
+        assert hooked == [own]

@@ -10,12 +10,15 @@ The tables are:
 - `large_values` has the values that would not fit into a page of `pairs`, where they are NULL instead. A search in
   `pairs` would otherwise load every large value whose key it compares.
 - `deleted_spans` lists the spans whose rows have been deleted, but not yet removed from the other tables.
+
+The header's `user_version` is the format, and its `application_id` is the number of the last commit (`sqlite_copies`).
 """
 
 from __future__ import annotations
 
 import errno
 import os
+import threading
 from pathlib import Path
 from typing import Final
 
@@ -31,6 +34,7 @@ INLINE_BYTES_MAX: Final = 1990
 """A page of `pairs` holds a row entirely if its key and value have at most this size."""
 SAMPLE_BYTES: Final = 16 * 1024
 
+_HOOKS_LOCK: Final = threading.Lock()
 _CIPHER: Final = {"cipher": "aegis", "algorithm": "aegis-256", "key": "raw:" + "00" * 31 + "01"}
 _SETTINGS: Final = """
     PRAGMA synchronous = NORMAL;
@@ -75,6 +79,7 @@ def create(path: Path) -> None:
     unfinished = _unfinished_path(path)
     for leftover in [*path.parent.glob(log_path(path).name), *path.parent.glob(f"{unfinished.name}*")]:
         leftover.unlink()
+    copy_record_path(path).unlink(missing_ok=True)
     unfinished.touch(0o600)  # SQLite gives its other files the mode of this one.
     connection = _open(unfinished)
     try:
@@ -97,7 +102,7 @@ def exists(path: Path) -> bool:
         return path.exists()
     if not path.exists() and _unfinished_path(path).exists():
         return False
-    raise _damaged(path.parent, f"{log_path(path) if path.exists() else path} is missing")
+    raise damaged(path.parent, f"{log_path(path) if path.exists() else path} is missing")
 
 
 def log_path(path: Path) -> Path:
@@ -105,12 +110,37 @@ def log_path(path: Path) -> Path:
     return path.with_name(f"{path.name}-wal")
 
 
+def copy_record_path(path: Path) -> Path:
+    """Return the file that says how far the log of the database file `path` has been copied."""
+    return path.with_name(f"{path.name}-copied")
+
+
 def _unfinished_path(path: Path) -> Path:
     return path.with_name(f"{path.name}.new")
 
 
+def _open_without_hooks(path: Path) -> apsw.Connection:
+    """Open a connection without the program's `apsw.connection_hooks`, which would read the file before its key is set,
+    and change its settings. Connections that other threads open meanwhile still get them.
+    """
+    own_thread = threading.get_ident()
+
+    def run_hooks_elsewhere(connection: apsw.Connection) -> None:
+        if threading.get_ident() != own_thread:
+            for hook in hooks:
+                hook(connection)
+
+    with _HOOKS_LOCK:
+        hooks = apsw.connection_hooks
+        apsw.connection_hooks = [run_hooks_elsewhere] if hooks else hooks
+        try:
+            return apsw.Connection(str(path), flags=apsw.SQLITE_OPEN_READWRITE)
+        finally:
+            apsw.connection_hooks = hooks
+
+
 def _open(path: Path) -> apsw.Connection:
-    connection = apsw.Connection(str(path), flags=apsw.SQLITE_OPEN_READWRITE)
+    connection = _open_without_hooks(path)
     # SQLite would ignore an error in that checkpoint, and would also run it after a failed sync (rule P1).
     connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
     for name, value in _CIPHER.items():
@@ -127,7 +157,7 @@ def _open(path: Path) -> apsw.Connection:
 def convert_error(error: apsw.Error | OSError, directory: Path, failure: str) -> TxndbError:
     """Return a `CorruptionError` if the store is damaged, or else a `StoreError` that begins with `failure`."""
     if isinstance(error, apsw.CorruptError | apsw.NotADBError):
-        return _damaged(directory, f"{error} in {directory / DATABASE_NAME}")
+        return damaged(directory, f"{error} in {directory / DATABASE_NAME}")
     return StoreError(f"{failure}: {describe(error)}")
 
 
@@ -136,7 +166,7 @@ def describe(error: BaseException) -> str:
     return os.strerror(errno.ENOSPC) if isinstance(error, apsw.FullError) else str(error)
 
 
-def _damaged(directory: Path, damage: str) -> CorruptionError:
+def damaged(directory: Path, damage: str) -> CorruptionError:
     return CorruptionError(
         f"the store in {directory} is damaged: Corruption: {damage}",
         hint="Replace this node by a new one; its ranges have other replicas.",

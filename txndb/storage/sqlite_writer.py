@@ -17,7 +17,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from itertools import chain
 from pathlib import Path
 from typing import Final
@@ -27,6 +27,7 @@ import msgspec
 
 from txndb.host.platform import sync_data
 from txndb.storage.span_set import Span, SpanSet
+from txndb.storage.sqlite_copies import CopyRecord, next_commit
 from txndb.storage.sqlite_layers import Memtable
 from txndb.storage.sqlite_schema import INLINE_BYTES_MAX, PAGE_BYTES, SAMPLE_BYTES, connect, log_path
 
@@ -63,22 +64,30 @@ class Writer:
     """The only connection that writes to the database file `path`. After an error, it may only be closed."""
 
     def __init__(self, path: Path, cache_bytes: int) -> None:
-        self._connection = connect(path)
-        try:
+        self._unsampled_bytes = 0
+        self.needs_checkpoint = False
+        """Whether copying and emptying the write-ahead log would return much disk space."""
+        with ExitStack() as resources:
+            self._connection = connect(path)
+            resources.callback(self._connection.close, force=True)
+            self._log_descriptor = os.open(log_path(path), os.O_RDWR | os.O_CLOEXEC)
+            resources.callback(os.close, self._log_descriptor)
+            self._copy_record = CopyRecord(path)
+            resources.callback(self._copy_record.close)
+            self._commit_number: int = self._connection.pragma("application_id")
+            frame_count, _ = self._connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_NOOP)
+            self._copy_record.check(self._commit_number, has_log=frame_count > 0)
+            self._is_log_copied = frame_count == 0
             self._connection.pragma("cache_size", -(cache_bytes // 1024))
             self._connection.autovacuum_pages(self._count_pages_to_vacuum)
             self.deleted = SpanSet(self._connection.execute("SELECT start_key, end_key FROM deleted_spans"))
             """The contents of `deleted_spans`. Each commit replaces the object, so that snapshots can share it."""
             self._free_pages: int = self._connection.pragma("freelist_count")
+            if not self._is_log_copied:
+                sync_data(self._log_descriptor)  # The last process may have ended before its sync.
             # After a failed sync, the log's end may exist only in the page cache, so it is written again (rule P1).
-            self._connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_TRUNCATE)
-            self._log_descriptor = os.open(log_path(path), os.O_RDWR | os.O_CLOEXEC)
-        except BaseException:
-            self._connection.close()
-            raise
-        self._unsampled_bytes = 0
-        self.needs_checkpoint = False
-        """Whether copying and emptying the write-ahead log would return much disk space."""
+            self.empty_log()
+            self._resources = resources.pop_all()
 
     def has_space_to_return(self) -> bool:
         """Return whether a commit would purge or vacuum, even without new writes."""
@@ -88,6 +97,9 @@ class Writer:
         """Store a memtable durably, and take a step towards returning the space of deleted data."""
         previous = self.deleted
         self._connection.execute("BEGIN IMMEDIATE")
+        self._is_log_copied = False
+        self._commit_number = next_commit(self._commit_number)
+        self._connection.pragma("application_id", self._commit_number)
         self.deleted = SpanSet(chain(previous, self._occupied(list(memtable.deleted))))
         for start, end in self.deleted:
             if keys := [key for key in memtable.keys(start, end) if memtable.values[key] is not None]:
@@ -181,7 +193,13 @@ class Writer:
 
     def copy_log(self) -> None:
         """Copy the write-ahead log into the database file, and sync that. Only the newest snapshot may be open."""
-        self._connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_PASSIVE)
+        if self._is_log_copied:
+            return
+        self._copy_record.begin(self._commit_number)
+        frame_count, copied_count = self._connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_PASSIVE)
+        if copied_count == frame_count:
+            self._copy_record.finish()
+            self._is_log_copied = True
 
     def empty_log(self) -> None:
         """Copy what is left of the write-ahead log, and truncate it, unless a snapshot still reads the log.
@@ -190,12 +208,13 @@ class Writer:
         shares an older one, beyond which nothing is copied.
         """
         with suppress(apsw.BusyError):
-            self._connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_TRUNCATE)
-            self.needs_checkpoint = False
+            self.copy_log()
+            if self._is_log_copied:
+                self._connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_TRUNCATE)
+                self.needs_checkpoint = False
 
     def close(self) -> None:
-        self._connection.close(force=True)
-        os.close(self._log_descriptor)
+        self._resources.close()
 
 
 def _in_statements(rows: _Values) -> Iterator[tuple[str, list[bytes | int | None]]]:
