@@ -5,7 +5,7 @@ import shutil
 import signal
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pytest
 from click.testing import CliRunner
@@ -14,13 +14,15 @@ import txndb
 from tests.support.encrypted_disks import count_in_image, mounted_image, new_key, write_keys
 from tests.support.waiting import wait_until
 from txndb.errors import StoreError
-from txndb.server.disk.encryption import INNER, RECORD, EncryptedDirectory
+from txndb.host import fscrypt
+from txndb.server.disk.encryption import INNER, RECORD, EncryptedDirectory, opened_for_repair
 from txndb.server.disk.encryption_keys import KeyFile
 from txndb.shell.cli import main
 from txndb.tools.localcluster import LocalCluster
 
 MARK = "a secret row"
 KEY = new_key()
+OTHER_USER = 65534
 
 
 @pytest.fixture(scope="module")
@@ -93,11 +95,69 @@ def test_raw_image_has_no_row_text_from_logs_tables_spills_or_columnar_copies(tm
 
 
 def test_last_user_locks_the_directory(directory):
-    with directory.unlocked(print):
-        write_data(directory)
-        assert not is_locked(directory)
+    with ExitStack() as worker:
+        with directory.unlocked(print):
+            worker.enter_context(directory.in_use(print))
+        (directory.inner_path / "file").write_text(MARK)
     assert is_locked(directory) and os.listdir(directory.inner_path) != ["file"]
     assert read_data(directory) == MARK
+
+
+def test_directory_in_use_is_refused_before_the_key_is_claimed_again(directory, monkeypatch):
+    with directory.unlocked(print):
+        monkeypatch.setattr(fscrypt, "add_key", lambda *_: pytest.fail("the key was claimed"))
+        for opening in (
+            directory.unlocked(print),
+            opened_for_repair(directory.path, directory.key_file, print),
+        ):
+            with pytest.raises(StoreError, match="is in use"), opening:
+                pass
+        assert not is_locked(directory)
+    assert is_locked(directory)
+
+
+def test_repair_does_not_rotate_the_key(directory):
+    write_data(directory)
+    record = (directory.path / RECORD).read_bytes()
+    write_keys(directory.key_file, new_key(), KEY)
+    with opened_for_repair(directory.path, directory.key_file, print) as path:
+        assert (path / "file").read_text() == MARK
+    assert (directory.path / RECORD).read_bytes() == record and is_locked(directory)
+
+
+def test_root_may_not_repair_the_directory_of_another_user(directory, tmp_path):
+    write_data(directory)
+    (tmp_path / "engine").touch()
+    for record, key_file in ((directory.path / RECORD, directory.key_file), (tmp_path / "engine", None)):
+        os.chown(record, OTHER_USER, -1)
+        with (
+            pytest.raises(StoreError, match="belongs to another user"),
+            opened_for_repair(record.parent, key_file, print),
+        ):
+            pass
+
+
+def test_file_that_stays_open_is_reported(directory):
+    events = []
+    with ExitStack() as other_program, directory.unlocked(events.append):
+        other_program.enter_context(open(directory.inner_path / "file", "w"))
+    assert events[-1].startswith("warning: ") and "still open" in events[-1]
+
+
+def test_claim_of_another_user_is_reported(directory):
+    events = []
+    with directory.unlocked(events.append):
+        master_key, _ = KeyFile(directory.key_file).unwrap(directory.path / RECORD)
+        directory.path.chmod(0o755)
+        claim = f"""
+import os, pathlib
+from txndb.host import fscrypt
+os.chdir({str(directory.path)!r})
+os.setuid({OTHER_USER})
+fscrypt.add_key(pathlib.Path(), {master_key!r})
+"""
+        subprocess.run([sys.executable, "-c", claim], check=True)
+    assert events[-1].startswith("warning: ") and "another user" in events[-1]
 
 
 def test_rotation_rewrites_only_the_record(directory):
@@ -255,7 +315,10 @@ def test_machine_with_two_processes_rotates_on_sighup_and_can_be_repaired(shared
             assert "is encrypted with the key" in done.stdout and "data directory" not in done.stderr, done
         cluster.restart(node)
         assert query(node, "TABLE t") == [(1,)]
-    assert is_locked(directory)
+    assert (
+        is_locked(directory)
+        and "stay readable" not in node.log_path.read_text().rpartition("encrypted with")[2]
+    )
 
 
 @pytest.mark.process

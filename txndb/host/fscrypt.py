@@ -11,6 +11,7 @@ import errno
 import fcntl
 import os
 import struct
+from enum import IntFlag
 from pathlib import Path
 from typing import Final
 
@@ -30,8 +31,15 @@ _PAD_NAMES_TO_32: Final = 3
 _POLICY: Final = struct.Struct("BBBB4x16s")
 _POLICY_SIZE: Final = struct.Struct("Q")
 _ADDITION: Final = struct.Struct("I4x32sI36x")
-_REMOVAL: Final = struct.Struct("I4x32s24x")
+_REMOVAL: Final = struct.Struct("I4x32sI20x")
 _IDENTIFIER_BYTES: Final = 16
+
+
+class Leftover(IntFlag):
+    """What keeps files readable after a user has removed their key."""
+
+    OPEN_FILES = 1
+    OTHER_USERS = 2
 
 
 def _control(directory: Path, request: int, argument: bytes) -> bytes:
@@ -53,9 +61,10 @@ def add_key(directory: Path, master_key: bytes) -> bytes:
     return identifier[:_IDENTIFIER_BYTES]
 
 
-def remove_key(directory: Path, identifier: bytes) -> None:
+def remove_key(directory: Path, identifier: bytes) -> Leftover:
     """Withdraw this user's claim to a key. With the last claim, its files are locked, except those that are open."""
-    _control(directory, _REMOVE_KEY, _REMOVAL.pack(_BY_IDENTIFIER, identifier))
+    answer = _control(directory, _REMOVE_KEY, _REMOVAL.pack(_BY_IDENTIFIER, identifier, 0))
+    return Leftover(_REMOVAL.unpack(answer)[-1])
 
 
 def set_policy(directory: Path, identifier: bytes) -> None:

@@ -108,7 +108,7 @@ def main() -> int:
     environment.log_prefix = f"process {number}: "
     link = SupervisorLink(socket.socket(fileno=int(sys.argv[1])), serves_http=serves_http)
     # This process outlives a supervisor that is killed, and needs the key for that long.
-    with config.encryption.in_use() if config.encryption else nullcontext():
+    with config.encryption.in_use(environment.stderr_event) if config.encryption else nullcontext():
         code, message = run_node(config, lambda ready: tell(Status(ready=ready)), link)
     if message:
         tell(Status(failure=message, is_decommissioned=" is decommissioned." in message))

@@ -10,6 +10,8 @@ Invariants:
 1. No data is written before the record is durable and `encrypted/` has been found to have the record's key.
 2. The record is only replaced by one that holds the same master key, so a crash during a rotation loses nothing.
 3. Every process that uses the directory holds a shared lock on it, and the last one removes the key from the kernel.
+4. The key is only added under the exclusive lock. The kernel keeps a claim to it for each user who has added it, so one
+   that was added beside a running node would outlast that node.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ import os
 import secrets
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -38,6 +40,10 @@ RECORD: Final = "encryption.json"
 INNER: Final = "encrypted"
 _NO_FSCRYPT: Final = (errno.ENOTTY, errno.EOPNOTSUPP, errno.ENOPKG, errno.ENOSYS)
 _CONVERTING: Final = "To convert a cluster, replace each node by one with a new directory."
+_LEFTOVERS: Final = {
+    fscrypt.Leftover.OPEN_FILES: "some of its files are still open. Close them, and start and stop the node again",
+    fscrypt.Leftover.OTHER_USERS: "another user has loaded its key too. Unmount the volume to lock it",
+}
 
 
 def must_not_be_encrypted(path: Path) -> None:
@@ -52,13 +58,24 @@ def opened_for_repair(path: Path, key_file: Path | None, event: Callable[[str], 
     """Yield the directory that holds the files of an existing node. `path` may be that of one of its processes."""
     if key_file is None:
         must_not_be_encrypted(path)
+        _must_not_take_over(path / "engine")
         yield path
         return
     outer = next((parent for parent in (path, *path.resolve().parents) if (parent / RECORD).exists()), None)
     if outer is None:
         raise StoreError(f"{path} is not an encrypted data directory")
-    with EncryptedDirectory(outer, key_file).unlocked(event):
+    _must_not_take_over(outer / RECORD)
+    with EncryptedDirectory(outer, key_file).unlocked(event, rotates=False):
         yield path / INNER if outer is path else path
+
+
+def _must_not_take_over(node_file: Path) -> None:
+    """Refuse root in another user's directory, because the node could not open the files that root creates there."""
+    if os.geteuid() == 0 and node_file.exists() and (owner := node_file.stat().st_uid) != 0:
+        raise StoreError(
+            f"the data directory {node_file.parent} belongs to another user, who could not open files that root writes",
+            hint=f"Run the command as the node's user, for example with `sudo -u '#{owner}'`.",
+        )
 
 
 @dataclass(frozen=True)
@@ -73,31 +90,26 @@ class EncryptedDirectory:
         return self.path / INNER
 
     @contextmanager
-    def unlocked(self, event: Callable[[str], None]) -> Iterator[None]:
+    def unlocked(self, event: Callable[[str], None], *, rotates: bool = True) -> Iterator[None]:
         """Load the key into the kernel, after creating the directory or rotating the key if that is due."""
         keys = self._read_keys()
         with self._explaining_errors():
             self.path.mkdir(0o700, parents=True, exist_ok=True)
-            if not (self.path / RECORD).exists():
-                self._create(keys.current)
-        with self.in_use():
+        with self._locked(fcntl.LOCK_EX | fcntl.LOCK_NB, event) as descriptor:
             with self._explaining_errors():
-                self._load_key(keys)
-                self._rotate(keys, event)
-            event(f"the data directory is encrypted with the key {keys.current.fingerprint}")
+                if not (self.path / RECORD).exists():
+                    self._create(keys.current)
+                key = self._load_key(keys)
+                if rotates:
+                    self._rotate(keys, event)
+                    key = keys.current
+            fcntl.flock(descriptor, fcntl.LOCK_SH)
+            event(f"the data directory is encrypted with the key {key.fingerprint}")
             yield
 
-    @contextmanager
-    def in_use(self) -> Iterator[None]:
-        """Keep the key in the kernel, and remove it afterwards unless another process still needs it."""
-        with self._locked(fcntl.LOCK_SH) as descriptor:
-            try:
-                yield
-            finally:
-                with suppress(OSError):  # Another process has the lock, or the key was never loaded.
-                    fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                    if identifier := fscrypt.key_identifier_of(self.inner_path):
-                        fscrypt.remove_key(self.path, identifier)
+    def in_use(self, event: Callable[[str], None]) -> AbstractContextManager[object]:
+        """Keep the key in the kernel, which another process of the same user has loaded."""
+        return self._locked(fcntl.LOCK_SH, event)
 
     def rotate(self, event: Callable[[str], None]) -> None:
         """Wrap the master key with the key file's first key, unless that is so already. Raises `StoreError`."""
@@ -117,23 +129,18 @@ class EncryptedDirectory:
     def _create(self, key: Key) -> None:
         inner = self.inner_path
         self._must_be_new()
-        with self._locked(fcntl.LOCK_EX):
-            if (self.path / RECORD).exists():
-                return  # Another process was quicker.
-            master_key = secrets.token_bytes(fscrypt.MASTER_KEY_BYTES)
-            identifier = fscrypt.add_key(self.path, master_key)
-            with suppress(FileNotFoundError):
-                inner.rmdir()  # An interrupted creation has left it.
-            inner.mkdir(0o700)
-            fscrypt.set_policy(inner, identifier)
-            for directory in (inner, self.path, self.path.parent):
-                sync_directory(directory)
-            self._write_record(key, master_key)
+        master_key = secrets.token_bytes(fscrypt.MASTER_KEY_BYTES)
+        identifier = fscrypt.add_key(self.path, master_key)
+        with suppress(FileNotFoundError):
+            inner.rmdir()  # An interrupted creation has left it.
+        inner.mkdir(0o700)
+        fscrypt.set_policy(inner, identifier)
+        for directory in (inner, self.path, self.path.parent):
+            sync_directory(directory)
+        self._write_record(key, master_key)
 
     def _must_be_new(self) -> None:
         names = {name for name in os.listdir(self.path) if not name.startswith(".")} - {"lost+found"}
-        if RECORD in names:
-            return
         if INNER in names and os.listdir(self.inner_path):
             raise StoreError(
                 f"the data directory {self.path} has lost its file {RECORD}, without which its data cannot be read",
@@ -145,8 +152,9 @@ class EncryptedDirectory:
                 hint=_CONVERTING,
             )
 
-    def _load_key(self, keys: KeyFile) -> None:
-        master_key, _ = keys.unwrap(self.path / RECORD)
+    def _load_key(self, keys: KeyFile) -> Key:
+        """Give the master key to the kernel, and return the key that wraps it."""
+        master_key, key = keys.unwrap(self.path / RECORD)
         expected = fscrypt.key_identifier_of(self.inner_path)
         if expected is None:
             raise StoreError(
@@ -159,6 +167,7 @@ class EncryptedDirectory:
                 f"{self.path / RECORD} belongs to another data directory",
                 hint="Put back the right file, replace the node, or restore a backup.",
             )
+        return key
 
     def _rotate(self, keys: KeyFile, event: Callable[[str], None]) -> None:
         master_key, key = keys.unwrap(self.path / RECORD)
@@ -182,14 +191,29 @@ class EncryptedDirectory:
         sync_directory(self.path)
 
     @contextmanager
-    def _locked(self, mode: int) -> Iterator[int]:
+    def _locked(self, mode: int, event: Callable[[str], None]) -> Iterator[int]:
+        """Lock the directory, and remove the key afterwards unless another process still needs it."""
         with self._explaining_errors():
             descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY)
         try:
             fcntl.flock(descriptor, mode)
+        except BlockingIOError:
+            os.close(descriptor)
+            raise StoreError(
+                f"the data directory {self.path} is in use by another process", hint="Stop its node first."
+            ) from None
+        try:
             yield descriptor
         finally:
+            with suppress(OSError):  # Another process has the lock, or the key was never loaded.
+                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                self._remove_key(event)
             os.close(descriptor)
+
+    def _remove_key(self, event: Callable[[str], None]) -> None:
+        if identifier := fscrypt.key_identifier_of(self.inner_path):
+            for leftover in fscrypt.remove_key(self.path, identifier):
+                event(f"warning: data in {self.path} may stay readable, because {_LEFTOVERS[leftover]}")
 
     @contextmanager
     def _explaining_errors(self) -> Iterator[None]:
