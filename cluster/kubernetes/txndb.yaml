@@ -14,15 +14,6 @@ metadata:
 automountServiceAccountToken: false
 ---
 apiVersion: v1
-kind: PersistentVolumeClaim
-metadata:
-  name: txndb-backups
-  annotations: { helm.sh/resource-policy: keep }
-spec: # Any node may run a backup, so all mount it.
-  accessModes: [ReadWriteMany]
-  resources: { requests: { storage: 60Gi } }
----
-apiVersion: v1
 kind: Service
 metadata: { name: txndb, labels: { app: txndb } }
 spec:
@@ -80,6 +71,7 @@ spec:
           imagePullPolicy: IfNotPresent
           env:
             - { name: HOST_IP, valueFrom: { fieldRef: { fieldPath: status.hostIP } } }
+            - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
             - { name: TXNDB_URL, value: "txndb://%2Fdata:7432" } # Commands in the pod use the socket in /data.
             - name: HOLD_VERSION # `txndbctl roll` sets this, so that the rollout can be undone.
               valueFrom: { configMapKeyRef: { name: txndb-hold, key: version, optional: true } }
@@ -87,9 +79,10 @@ spec:
           args:
             - |
               join="--join txndb-0.txndb:7433,txndb-1.txndb:7433,txndb-2.txndb:7433"
-              # The first pod founds the cluster once, and records that on a volume that outlasts its own.
-              [ "$HOSTNAME" != txndb-0 ] || [ -e /backups/.founded ] || join="$join --init --ready-file /backups/.founded"
-              exec txndb start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 \
+              [ "$HOSTNAME" != txndb-0 ] || join="$join --init"
+              case $POD_IP in *:*) any='[::]' ;; *) any=0.0.0.0 ;; esac
+              case $HOST_IP in *:*) HOST_IP="[$HOST_IP]" ;; esac
+              exec txndb start --data /data --sql "$any:7432" --rpc "$any:7433" --http "$any:7480" \
                 --advertise "$HOSTNAME.txndb:7433" --certs /certs --clock "auto,chronyd=$HOST_IP:323" $join \
                 ${HOLD_VERSION:+--hold-version "$HOLD_VERSION"} "$@"
             - txndb
@@ -105,7 +98,7 @@ spec:
               command:
                 - bash
                 - -c
-                - exec 3<>/dev/tcp/127.0.0.1/7480 && printf 'GET /healthz HTTP/1.0\r\n\r\n' >&3 && read -r <&3
+                - exec 3<>/dev/tcp/$POD_IP/7480 && printf 'GET /healthz HTTP/1.0\r\n\r\n' >&3 && read -r <&3
             timeoutSeconds: 5
             periodSeconds: 5
             failureThreshold: 60
@@ -114,7 +107,7 @@ spec:
               command:
                 - bash
                 - -c
-                - exec 3<>/dev/tcp/127.0.0.1/7480 && printf 'GET /healthz HTTP/1.0\r\n\r\n' >&3 && read -r <&3
+                - exec 3<>/dev/tcp/$POD_IP/7480 && printf 'GET /healthz HTTP/1.0\r\n\r\n' >&3 && read -r <&3
             timeoutSeconds: 5
             periodSeconds: 10
             failureThreshold: 6
@@ -128,13 +121,10 @@ spec:
             - { name: data, mountPath: /data }
             - { name: tmp, mountPath: /tmp }
             - { name: certs, mountPath: /certs, readOnly: true }
-            - { name: backups, mountPath: /backups }
       volumes:
         - { name: tmp, emptyDir: {} }
         - name: certs # Running nodes take up a renewed secret.
           secret: { secretName: txndb-certs, defaultMode: 0440 }
-        - name: backups
-          persistentVolumeClaim: { claimName: txndb-backups }
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:

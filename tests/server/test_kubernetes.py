@@ -12,7 +12,7 @@ from txndb.server.cli import start
 
 DIRECTORY = ROOT / "cluster/kubernetes"
 EVERYTHING = (
-    "replicas=5,encryptionSecret=key,draining.connectionWaitSeconds=45,backupVolume.enabled=false,"
+    "replicas=5,encryptionSecret=key,draining.connectionWaitSeconds=45,backupVolume.enabled=true,backupVolume.className=nfs,"
     "extraArgs={--set,search_path=a b},podLabels.app=other,storage.className=fast"
 )
 needs_helm = pytest.mark.skipif(not shutil.which("helm"), reason="helm is not installed")
@@ -32,7 +32,11 @@ def options_of(stateful_set, directory, **environment):
     (directory / "txndb").write_text('#!/bin/sh\nprintf "%s\\n" "$@"\n')
     (directory / "txndb").chmod(0o700)
     (container,) = stateful_set["template"]["spec"]["containers"]
-    environment |= {"PATH": f"{directory}:/bin:/usr/bin", "HOST_IP": "10.0.0.1"}
+    environment = {
+        "PATH": f"{directory}:/bin:/usr/bin",
+        "HOST_IP": "10.0.0.1",
+        "POD_IP": "10.1.0.1",
+    } | environment
     printed = subprocess.check_output([*container["command"], *container["args"]], env=environment, text=True)
     command, *arguments = printed.splitlines()
     assert command == "start"
@@ -74,3 +78,23 @@ def test_values_reach_the_node(tmp_path):
 @pytest.mark.parametrize("values", ["replicas=2", "replica=5", "zones.whenUnsatisfiable=never"])
 def test_wrong_values_are_refused(values):
     assert "schema" in render(values).stderr
+
+
+@pytest.mark.parametrize(
+    ("host", "pod", "listener", "chronyd"),
+    [("10.0.0.1", "10.1.0.1", "0.0.0.0", "10.0.0.1"), ("fd00::1", "fd01::1", "[::]", "[fd00::1]")],
+)
+def test_node_listens_in_the_address_family_of_its_pod(tmp_path, host, pod, listener, chronyd):
+    stateful_set = stateful_set_in((DIRECTORY / "txndb.yaml").read_text())
+    options = options_of(stateful_set, tmp_path, HOSTNAME="txndb-1", HOST_IP=host, POD_IP=pod)
+    assert [options[name].rpartition(":")[0] for name in ("sql", "rpc", "http")] == [listener] * 3
+    assert options["clock"] == f"auto,chronyd={chronyd}:323"
+
+
+@needs_helm
+def test_defaults_need_no_shared_volume_and_fit_a_resource_quota():
+    manifest = render("replicas=3").stdout
+    pod = stateful_set_in(manifest)["template"]["spec"]
+    assert "ReadWriteMany" not in manifest
+    assert all(container["resources"]["requests"] for container in pod["initContainers"] + pod["containers"])
+    assert "must name a storage class" in render("backupVolume.enabled=true").stderr

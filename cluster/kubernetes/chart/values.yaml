@@ -44,9 +44,10 @@ storage:
   size: 20Gi
   className: ""
 
-# Any node may run a backup, so all mount this volume at /backups. Turn it off to back up to an object store instead.
+# A volume at /backups, for those who do not back up to an object store. Any node may run a backup, so all mount it, and
+# className must name a class that offers ReadWriteMany, such as one for NFS.
 backupVolume:
-  enabled: true
+  enabled: false
   size: 60Gi
   className: ""
 

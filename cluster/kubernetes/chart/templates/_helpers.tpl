@@ -10,6 +10,6 @@ exec:
   command:
     - bash
     - -c
-    - exec 3<>/dev/tcp/127.0.0.1/7480 && printf 'GET /healthz HTTP/1.0\r\n\r\n' >&3 && read -r <&3
+    - exec 3<>/dev/tcp/$POD_IP/7480 && printf 'GET /healthz HTTP/1.0\r\n\r\n' >&3 && read -r <&3
 timeoutSeconds: 5
 {{- end }}

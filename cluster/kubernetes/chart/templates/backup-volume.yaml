@@ -6,8 +6,6 @@ metadata:
   annotations: { helm.sh/resource-policy: keep }
 spec: # Any node may run a backup, so all mount it.
   accessModes: [ReadWriteMany]
-  {{- with .Values.backupVolume.className }}
-  storageClassName: {{ . | quote }}
-  {{- end }}
+  storageClassName: {{ required "backupVolume.className must name a storage class that offers ReadWriteMany" .Values.backupVolume.className | quote }}
   resources: { requests: { storage: {{ .Values.backupVolume.size }} } }
 {{- end }}

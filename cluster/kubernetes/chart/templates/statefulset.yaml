@@ -49,6 +49,7 @@ spec:
           imagePullPolicy: {{ .Values.imagePullPolicy }}
           command: [python, -c, {{ .Files.Get "read_locality.py" | quote }}]
           env: [{ name: NODE_NAME, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }]
+          resources: {{ toJson .Values.resources }} # A quota needs them, and they add nothing to the pod's share.
           {{- include "txndb.securityContext" . | nindent 10 }}
           volumeMounts:
             - { name: tmp, mountPath: /tmp }
@@ -60,6 +61,7 @@ spec:
           imagePullPolicy: {{ .Values.imagePullPolicy }}
           env:
             - { name: HOST_IP, valueFrom: { fieldRef: { fieldPath: status.hostIP } } }
+            - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
             - { name: TXNDB_URL, value: "txndb://%2Fdata:7432" } # Commands in the pod use the socket in /data.
             - name: HOLD_VERSION # `txndbctl roll` sets this, so that the rollout can be undone.
               valueFrom: { configMapKeyRef: { name: {{ $name }}-hold, key: version, optional: true } }
@@ -79,7 +81,9 @@ spec:
               {{- else if .Release.IsInstall }}
               [ "$HOSTNAME" != {{ $name }}-0 ] || join="$join --init"
               {{- end }}
-              exec txndb start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 \
+              case $POD_IP in *:*) any='[::]' ;; *) any=0.0.0.0 ;; esac
+              case $HOST_IP in *:*) HOST_IP="[$HOST_IP]" ;; esac
+              exec txndb start --data /data --sql "$any:7432" --rpc "$any:7433" --http "$any:7480" \
                 --advertise "$HOSTNAME.{{ $name }}:7433" --certs /certs --clock "{{ .Values.clock }}" $join \
                 {{- if .Values.zones.locality }}
                 `cat /tmp/locality` \
