@@ -3,6 +3,8 @@
 import asyncio
 import os
 import socket
+import subprocess
+import sys
 from base64 import b64encode
 from contextlib import closing
 from hashlib import sha256
@@ -76,7 +78,7 @@ class Proxy(ThreadingHTTPServer):
     """An HTTP proxy that injects faults in front of the mock S3 server.
 
     Each item of `faults` fails one request. An item is an HTTP status to return, "hang" (never reply), "stall" (send
-    half of the body) or "drop" (close the connection).
+    half of the body), "drop" (close the connection) or "lose" (pass the request on, but return 503).
     """
 
     def __init__(self, upstream):
@@ -102,7 +104,8 @@ class ProxyHandler(BaseHTTPRequestHandler):
             with closing(HTTPConnection(self.server.upstream)) as upstream:
                 upstream.request(self.command, self.path, body, dict(self.headers))
                 response = upstream.getresponse()
-                self.answer(response.status, dict(response.headers), response.read(), stalls=fault == "stall")
+                status = 503 if fault == "lose" else response.status
+                self.answer(status, dict(response.headers), response.read(), stalls=fault == "stall")
 
     do_GET = do_PUT = do_POST = do_DELETE = handle_request
 
@@ -138,6 +141,41 @@ def test_s3_upload_carries_a_checksum_and_deletion_uses_a_single_object_request(
 
     asyncio.run(run())
     assert proxy.requests == [("PUT", b64encode(sha256(b"data").digest()).decode()), ("DELETE", None)]
+
+
+@pytest.mark.parametrize("refusal", [403, 409])
+def test_refused_repetition_of_an_upload_succeeds_only_if_the_store_has_the_content(bucket, proxy, refusal):
+    async def run():
+        location = open_location(f"{bucket}/once-{refusal}")
+        proxy.faults = ["lose", refusal]
+        await location.write("stored", b"data")
+        for name in ("stored", "missing"):
+            proxy.faults = [503, refusal]
+            with pytest.raises(SqlError, match="could not write"):
+                await location.write(name, b"other data")
+
+    asyncio.run(run())
+
+
+def test_child_that_was_forked_after_a_request_is_refused_at_once(bucket):
+    program = """
+import asyncio, os, signal
+from txndb.errors import SqlError
+from txndb.server.disk.locations import open_location
+
+asyncio.run(open_location("s3://backups").names())
+if not os.fork():
+    signal.alarm(20)
+    try:
+        asyncio.run(open_location("s3://backups").names())
+    except SqlError as error:
+        print(error.message, flush=True)
+    os._exit(0)
+os.wait()
+"""
+    assert "was forked after its parent" in subprocess.check_output(
+        [sys.executable, "-c", program], text=True
+    )
 
 
 def test_transient_errors_and_requests_that_hang_are_retried(bucket, proxy):

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.host.platform import after_fork_in_child
 from txndb.resources.limits import NodeLimits
 from txndb.server.disk.bucket_clients import SERVICE_ACCOUNTS, ClientRequest, StoreKind
 from txndb.server.disk.bucket_errors import Cause, Failure, diagnose
@@ -43,6 +44,30 @@ _SECRET_CHARS_MIN: Final = 6
 """A shorter value is a placeholder for a test server, and would match parts of ordinary words."""
 
 
+class _LibraryThreads:
+    """Whether the library can work in this process. Its threads start with the first request, and no fork has them."""
+
+    def __init__(self) -> None:
+        self._may_have_started = False
+        self._are_lost = False
+        after_fork_in_child(self._inherit)
+
+    def _inherit(self) -> None:
+        self._are_lost = self._may_have_started
+
+    def require(self, kind: StoreKind) -> None:
+        if self._are_lost:
+            raise sql_error(
+                SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+                f"cannot use {kind.name}: this process was forked after its parent had used an object store",
+                hint='Start workers with multiprocessing.get_context("spawn").',
+            )
+        self._may_have_started = True
+
+
+_LIBRARY_THREADS: Final = _LibraryThreads()
+
+
 class BucketLocation:
     """A backup `Location` in a bucket, addressed as scheme://bucket/prefix."""
 
@@ -62,6 +87,7 @@ class BucketLocation:
                 f"this node cannot use {kind.name}",
                 hint=f"pip install 'txndb[{kind.extra}]'",
             ) from None
+        _LIBRARY_THREADS.require(kind)
         self.address = f"{kind.schemes[0]}://{parts[1]}{parts[2] or ''}".rstrip("/")
         self._kind = kind
         self._bucket = parts[1]
@@ -110,7 +136,26 @@ class BucketLocation:
         return await self._request("read", name, download)
 
     async def write(self, name: str, data: bytes) -> None:
-        await self._request("write", name, lambda: self._client.put_async(name, data, use_multipart=False))
+        attempts = 0
+
+        async def upload() -> None:
+            nonlocal attempts
+            attempts += 1
+            await self._client.put_async(name, data, use_multipart=False)
+
+        try:
+            await self._request("write", name, upload)
+        except SqlError as error:
+            # An attempt whose answer was lost may have stored the object, which the store now refuses to overwrite.
+            was_refused_again = attempts > 1 and not error.detail
+            if not (was_refused_again and await self._holds(name, data)):
+                raise
+
+    async def _holds(self, name: str, data: bytes) -> bool:
+        try:
+            return await self.read(name) == data
+        except SqlError:
+            return False
 
     async def delete(self, name: str) -> None:
         try:
