@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -40,3 +41,29 @@ def test_soak_command_runs_simulations_until_its_time_limit(tmp_path: Path) -> N
     assert (done.returncode, done.stderr, summary["violations"]) == (0, "", [])
     assert summary["seeds"] >= 1 and summary["workloads"] == {"bank": summary["seeds"]}
     assert f"{summary['seeds']} seeds" in done.stdout
+
+
+def test_workers_exit_when_the_simulator_is_killed(tmp_path: Path) -> None:
+    command = [
+        sys.executable,
+        "-u",
+        "-m",
+        "txndb.shell.cli",
+        "sim",
+        "--seeds",
+        "1-1000",
+        "--jobs",
+        "2",
+        "--json",
+    ]
+    command += ["--seconds", "0.1", "--workload", "register", "--faults", "none", "--nodes", "3"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, cwd=tmp_path, start_new_session=True) as simulator:
+        assert simulator.stdout is not None and json.loads(simulator.stdout.readline())["ok"]
+        simulator.kill()
+        try:
+            simulator.communicate(
+                timeout=TIMEOUT_S
+            )  # The workers share the pipe, so this waits for them too.
+        except subprocess.TimeoutExpired:
+            os.killpg(simulator.pid, signal.SIGKILL)
+            pytest.fail("the workers have outlived the simulator")

@@ -21,6 +21,7 @@ import msgspec
 from txndb.releases import build
 from txndb.sim.machine.host import Parts
 from txndb.sim.options import WorldOptions, draw_options
+from txndb.sim.processes import exit_with_parent
 from txndb.sim.replay import FORMAT, Replay
 from txndb.sim.shrink import Shrinker
 from txndb.sim.world import Report, ViolationError, World
@@ -161,8 +162,9 @@ def stop_in_debugger(world: World, error: Exception) -> None:
         debugger.interaction(None, error.__traceback__)
 
 
-def _preload(parts: str) -> None:
+def _prepare_worker(parts: str) -> None:
     """Import the database's modules in a new worker process, and exempt them from Python's garbage collection."""
+    exit_with_parent()
     load_parts(parts)
     gc.collect()
     gc.freeze()
@@ -180,7 +182,7 @@ def run_seeds(
     with ProcessPoolExecutor(
         jobs,
         get_context("forkserver"),
-        initializer=_preload,
+        initializer=_prepare_worker,
         initargs=(request.parts,),
         max_tasks_per_child=SEEDS_PER_PROCESS,
     ) as pool:

@@ -26,6 +26,7 @@ from txndb.sim.canaries.catalog import CANARIES as CANARIES
 from txndb.sim.canaries.checks import CHECK_MESSAGES as CHECK_MESSAGES
 from txndb.sim.canaries.checks import check_of
 from txndb.sim.options import SQL_WORKLOADS, WORKLOADS, WorldOptions
+from txndb.sim.processes import exit_with_parent
 from txndb.sim.run import Request, commit, run_options
 
 SEEDS_MAX: Final = 1_000
@@ -181,7 +182,7 @@ def main(
             replace(canary, scene=canary.scene and canary.scene.but(seconds=seconds)) for canary in chosen
         ]
     search = partial(_search, request, range(first_seed, first_seed + seeds_max), wall_seconds, catches)
-    with ProcessPoolExecutor(jobs) as pool:
+    with ProcessPoolExecutor(jobs, initializer=exit_with_parent) as pool:
         for finding in (map if jobs == 1 else pool.map)(search, chosen):
             missed += not finding.distances
             click.echo(msgspec.json.encode(finding).decode() if as_json else line_of(finding))
