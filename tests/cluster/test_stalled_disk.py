@@ -214,3 +214,22 @@ def test_sealed_commit_ends_as_unknown_if_the_disks_never_return():
     stall(world, 1, 2, 3)
     with pytest.raises(OutcomeUnknownError):
         world.run(session.execute("INSERT INTO t VALUES (3, 0)"), bound_s=180)
+
+
+def test_ingestion_that_blocks_the_event_loop_counts_as_a_stall(monkeypatch):
+    world = cluster()
+    node = world.node(1)
+    clock = type(node.env.time)
+    monotonic_us = clock.monotonic_us
+
+    def slow_ingest(_engine, _files):
+        monkeypatch.setattr(clock, "monotonic_us", lambda time: monotonic_us(time) + 2_000_000)
+        return True
+
+    monkeypatch.setattr(type(node.engine.physical), "ingest", slow_ingest)
+    node.store.writer.ingest([])
+    monkeypatch.undo()
+    world.wait(3)
+    assert "storage engine" in node.store.disk.problem() and lease_count(world, 1) == 0
+    world.wait(5)
+    assert not node.store.disk.is_stalled

@@ -6,12 +6,13 @@ import threading
 from contextlib import ExitStack, closing
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
 from tests.support.waiting import wait_until
-from txndb.storage import rocks_space
+from txndb.storage import rocks_options, rocks_space
 from txndb.storage.engine import WriteBatch
 from txndb.storage.rocks import RocksEngine
 from txndb.storage.rocks_space import GARBAGE_BYTES_MIN
@@ -91,8 +92,24 @@ def test_small_share_of_deleted_data_is_reclaimed_only_on_request(monkeypatch: p
     monkeypatch.setattr(rocks_space, "GARBAGE_BYTES_MIN", 10)
     database = Mock(**{"live_files.return_value": [], "property_int_value.return_value": 1 << 30})
     reader = Mock(**{"iterate.return_value": [(b"key", bytes(100))]})
-    reclaimer = rocks_space.SpaceReclaimer(database, lambda: 0.0, {})
+    reclaimer = rocks_space.SpaceReclaimer(database, lambda: 0.0, rocks_options.OptionChanges(database))
     reclaimer.count_span(reader, b"a", b"z")
     assert not reclaimer.is_due()
     reclaimer.hurry()
     assert reclaimer.is_due()
+
+
+def test_option_that_a_compaction_may_revert_is_set_again_when_rocksdb_is_idle():
+    made = []
+    work = {"rocksdb.num-running-compactions": 1}
+    changes = rocks_options.OptionChanges(
+        SimpleNamespace(property_int_value=work.get, set_options=made.append)
+    )
+    for ttl_s in (1, 2):
+        changes.request("ttl", ttl_s)
+        changes.make_one()
+    assert not changes.are_due()
+    work.clear()
+    assert changes.are_due()
+    changes.make_one()
+    assert made == [{"ttl": "1"}, {"ttl": "2"}, {"ttl": "2"}] and not changes.are_due()

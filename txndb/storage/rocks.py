@@ -11,9 +11,6 @@ RocksDB from switching by itself, its write buffer is four times the size at whi
 `is_behind` becomes true at twice that size. If the caller ignores both, or one batch fills the buffer, that write syncs
 and switches before RocksDB would.
 
-Changing one of RocksDB's options syncs three small files, and rocksdict holds the GIL meanwhile. Changes therefore wait
-for the next `sync()`, and are made only when that has just shown that the disk works.
-
 Scans work around three problems in rocksdict. First, the iterators of a `Snapshot` ignore the snapshot, so the
 engine relies on each iterator seeing the data as of its creation. Second, an iterator's read options must live as
 long as the iterator. Version 0.3.29 gives RocksDB a pointer to the scan's bound, which only the options keep alive;
@@ -37,7 +34,6 @@ import re
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from operator import le
 from typing import Final, cast
 
@@ -59,6 +55,7 @@ from txndb.host.platform import flush_drive_cache, open_files_limit
 from txndb.storage.engine import DELETE, PUT, SortedFile, WriteBatch
 from txndb.storage.rocks_cursor import RocksCursor
 from txndb.storage.rocks_ingest import RocksFile, remove_leftovers
+from txndb.storage.rocks_options import OptionChanges
 from txndb.storage.rocks_space import SpaceReclaimer
 from txndb.storage.rocks_threads import THREAD_POOLS
 
@@ -129,9 +126,9 @@ class RocksEngine:
     ) -> None:
         self._db = _open(path, _options(cache_bytes, open_files))
         remove_leftovers(path)
-        self._new_options: dict[str, str] = {}
+        self._option_changes = OptionChanges(self._db)
         """The options that the next `sync` changes."""
-        self._reclaimer = SpaceReclaimer(self._db, monotonic_s, self._new_options)
+        self._reclaimer = SpaceReclaimer(self._db, monotonic_s, self._option_changes)
         self._may_be_behind = True
         self._monotonic_s = monotonic_s
         self._bulk_until_s = 0.0
@@ -302,12 +299,11 @@ class RocksEngine:
 
     def sync(self) -> None:
         self._sync_writes()
-        while self._new_options and not self._closed:
-            with suppress(Exception):  # No data depends on it, and a broken disk fails the next write.
-                self._db.set_options(dict([self._new_options.popitem()]))
+        while not self._closed and self._option_changes.are_due():
+            self._option_changes.make_one()
 
     def needs_sync(self) -> bool:
-        return bool(self._new_options)
+        return not self._closed and self._option_changes.are_due()
 
     def _sync_writes(self) -> None:
         if self._failed:
@@ -368,7 +364,7 @@ class RocksEngine:
     def _compact_at(self, files: int) -> None:
         if files != self._level0_files and not self._closed:
             self._level0_files = files
-            self._new_options["level0_file_num_compaction_trigger"] = str(files)
+            self._option_changes.request("level0_file_num_compaction_trigger", files)
 
     def is_behind(self) -> bool:
         """Return whether RocksDB's backlog is too large, and start any compactions that have become due.

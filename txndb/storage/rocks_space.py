@@ -18,6 +18,7 @@ from typing import Final
 from rocksdict import Rdict
 
 from txndb.storage.engine import Reader
+from txndb.storage.rocks_options import OptionChanges, is_working
 
 GARBAGE_BYTES_MIN: Final = 8 * 1024 * 1024
 GARBAGE_SHARE: Final = 8
@@ -34,20 +35,14 @@ MEASURED_BYTES_MAX: Final = 1024 * 1024
 FILE_AGE_S_MIN: Final = 3.0
 """A pass starts this long after its flush, because RocksDB counts the age of a file in whole seconds."""
 DEFAULT_TTL_S: Final = 30 * 24 * 3600
-_WORK: Final = (
-    "rocksdb.num-immutable-mem-table",
-    "rocksdb.compaction-pending",
-    "rocksdb.num-running-compactions",
-)
 
 
 class SpaceReclaimer:
     """Estimates the deleted bytes in one RocksDB database, and runs the passes."""
 
-    def __init__(self, db: Rdict, monotonic_s: Callable[[], float], new_options: dict[str, str]) -> None:
-        """The reclaimer puts the options that it wants changed into `new_options`, from which the engine takes them."""
+    def __init__(self, db: Rdict, monotonic_s: Callable[[], float], option_changes: OptionChanges) -> None:
         self._db = db
-        self._new_options = new_options
+        self._option_changes = option_changes
         self._monotonic_s = monotonic_s
         # RocksDB has counted the entries of only the uppermost files, where deletions gather.
         files = [file for file in db.live_files() if file["num_entries"]]
@@ -112,11 +107,11 @@ class SpaceReclaimer:
         """Continue the current pass, if there is one. Call it several times a second."""
         if self._flushed_s is None or (age_s := self._monotonic_s() - self._flushed_s) < FILE_AGE_S_MIN:
             return
-        if self._new_options:
+        if self._option_changes.are_due():
             return  # RocksDB has not been told of the last step yet.
         if not self.is_compacting:
             self._set_ttl(1)
-        elif not any(map(self._db.property_int_value, _WORK)):
+        elif not is_working(self._db):
             self._flushed_s = None
             self._set_ttl(DEFAULT_TTL_S)
         elif age_s - FILE_AGE_S_MIN >= 2 * self._ttl_s:
@@ -126,4 +121,4 @@ class SpaceReclaimer:
 
     def _set_ttl(self, ttl_s: int) -> None:
         self._ttl_s = ttl_s
-        self._new_options["ttl"] = str(ttl_s)
+        self._option_changes.request("ttl", ttl_s)

@@ -244,7 +244,9 @@ class RaftLog:
             if create:
                 if recovered is not None and recovered.record_count:
                     raise StoreError(
-                        "the data directory has a raft log, but the storage engine's data is missing"
+                        "the data directory has a raft log, but the storage engine's data is missing",
+                        hint="The engine's files are lost, or its write-ahead log (store.db-wal for SQLite) is "
+                        "damaged near its start. Replace this node by a new one.",
                     )
                 recovered = None  # a crash during creation leaves an empty log
             elif recovered is None:

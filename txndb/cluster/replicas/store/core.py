@@ -106,7 +106,7 @@ class Store:
         self.contention = ContentionLog(env.time)
         self.resources.contention = self.contention
         self.disk = DiskWatch(env)
-        self.writer = EngineWriter(env, engine, self.disk.engine_io)
+        self.writer = EngineWriter(env, engine, self.disk)
         self.capacity = Capacity(env, engine, log, self.resources, self.disk)
         self.active = ActiveRanges(self.slots)
         self.wake_queue = WakeQueue(

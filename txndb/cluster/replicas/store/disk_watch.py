@@ -2,13 +2,17 @@
 
 The age counts only the time in which this process ran. After a suspension, an operation may have finished long ago
 although its result has not been delivered yet.
+
+One operation blocks the event loop, because RocksDB's binding holds the GIL while it ingests a file and syncs it. Such
+a call is timed, and a long one counts as a stall for a while after it has returned.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, Final, TypeVar
 
 from txndb.cluster.environment import Environment, IoExecutor
@@ -22,6 +26,8 @@ STALLED_US: Final = 1_500_000
 leaders would hold elections, in which all locks are lost.
 """
 TICK_US_MAX: Final = 100_000
+BLOCKED_REPORT_US: Final = 5_000_000
+"""How long a call that has blocked the loop counts, which is enough to report it and to give up the leases."""
 RECENT_CALLS: Final = 6
 SLOW_US: Final = 200_000
 """A disk is slow if its recent calls took this long on average. Each counts as at most twice that, so that one or two
@@ -73,6 +79,18 @@ class DiskWatch:
         self.waited_us = 0
         """The age of the oldest unfinished operation at the last tick."""
         self._waiting_part = ""
+        self._blocked_us = 0
+        self._blocked_until_us = 0
+
+    @contextmanager
+    def blocking_call(self) -> Iterator[None]:
+        """Time a call of the engine that waits for the disk on the event loop."""
+        began_us = self._time.monotonic_us()
+        yield
+        now_us = self._time.monotonic_us()
+        if now_us - began_us >= STALLED_US:
+            self._blocked_us = now_us - began_us
+            self._blocked_until_us = now_us + BLOCKED_REPORT_US
 
     def on_tick(self) -> None:
         """Update the age. Called many times a second."""
@@ -81,6 +99,8 @@ class DiskWatch:
         self._ticked_us = now_us
         log_us = self.log_io.advance(elapsed_us)
         engine_us = self.engine_io.advance(elapsed_us)
+        if now_us < self._blocked_until_us:
+            engine_us = max(engine_us, self._blocked_us)
         self.waited_us = max(log_us, engine_us)
         self._waiting_part = "Raft log" if log_us >= engine_us else "storage engine"
 

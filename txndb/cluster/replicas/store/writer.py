@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from txndb.cluster.environment import Environment
-from txndb.cluster.replicas.store.disk_watch import WatchedIo
+from txndb.cluster.replicas.store.disk_watch import DiskWatch
 from txndb.errors import TxndbError
 from txndb.storage.engine import SortedFile, WriteBatch
 from txndb.storage.versioned import VersionedEngine
@@ -15,9 +15,9 @@ from txndb.storage.versioned import VersionedEngine
 class EngineWriter:
     """Writes and syncs the engine, for changes that do not come from applying log entries."""
 
-    def __init__(self, env: Environment, engine: VersionedEngine, engine_io: WatchedIo) -> None:
+    def __init__(self, env: Environment, engine: VersionedEngine, disk: DiskWatch) -> None:
         self._env = env
-        self._engine_io = engine_io
+        self._disk = disk
         self.engine = engine
 
     def write(self, batch: WriteBatch, *, is_converted: bool = False) -> None:
@@ -30,7 +30,7 @@ class EngineWriter:
 
     def ingest(self, files: list[SortedFile]) -> bool:
         """Call `Engine.ingest`. A failure ends this node, as in `write`."""
-        with self._ending_node_on_failure():
+        with self._ending_node_on_failure(), self._disk.blocking_call():
             return self.engine.physical.ingest(files)
 
     async def sync(self) -> None:
@@ -43,7 +43,7 @@ class EngineWriter:
 
     async def _run(self, call: Callable[[], None]) -> None:
         with self._ending_node_on_failure():
-            await self._engine_io.run(call)
+            await self._disk.engine_io.run(call)
 
     @contextmanager
     def _ending_node_on_failure(self) -> Iterator[None]:
