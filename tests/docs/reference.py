@@ -9,6 +9,7 @@ import click
 
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.sql.catalog_comparison import KNOWN
+from txndb.cluster import quantities
 from txndb.cluster.placement import values
 from txndb.cluster.policy import DEFAULT_ZONE, ClusterSettings
 from txndb.resources.limits import CEILINGS, NodeLimits
@@ -194,9 +195,9 @@ def parameter_row(parameter):
 
 def limit_row(name):
     units = (
-        values._TIME_UNITS
+        quantities.TIME_UNITS
         if name.endswith("_us")
-        else values._SIZE_UNITS
+        else quantities.SIZE_UNITS
         if name.endswith("_bytes")
         else {"": 1}
     )

@@ -102,7 +102,7 @@ def test_default_cache_size_follows_the_cgroup_memory_limit_and_the_cache_option
     (tmp_path / "memory.max").write_text(f"{256 << 20}\n")
     assert resources.default_cache_bytes() == 32 << 20
     assert parse_size("--cache", "1.5GB") == 3 << 29
-    for text in ("100", "1 TB", "much", "-1GB"):
+    for text in ("100", "1 PB", "much", "-1GB"):
         with pytest.raises(ConfigError):
             parse_size("--cache", text)
 

@@ -16,8 +16,9 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from txndb.cluster.placement.values import SETTINGS, ZONE_OPTIONS, read_value
 from txndb.resources.limits import CEILINGS, NodeLimits
-from txndb.server.config import ConfigError, parse_limits, parse_settings
+from txndb.server.config import ConfigError, parse_limits, parse_settings, parse_size
 from txndb.tools.localcluster import LocalCluster
 
 TIMEOUT_S = 30
@@ -267,6 +268,20 @@ def test_command_line_limit_flag_accepts_size_and_time_units() -> None:
     assert parse_limits([]) == NodeLimits()
     for name, ceiling in CEILINGS.items():
         assert getattr(NodeLimits(), name) <= ceiling
+
+
+@pytest.mark.parametrize(("text", "size_bytes"), [("1GiB", 1 << 30), ("1.5 mb", 3 << 19), ("1TB", 1 << 40)])
+def test_sizes_have_one_grammar(text: str, size_bytes: int) -> None:
+    assert parse_size("--memory", text) == size_bytes
+    assert parse_limits([f"columnar_bytes={text}"]).columnar_bytes == size_bytes
+    assert read_value(SETTINGS, "snapshot_rate", text) == size_bytes
+    assert read_value(ZONE_OPTIONS, "range_max_bytes", text) == size_bytes
+
+
+@pytest.mark.parametrize(("text", "seconds"), [("7d", 604_800), ("1.5 hours", 5400), ("2min", 120)])
+def test_durations_have_one_grammar(text: str, seconds: int) -> None:
+    assert parse_limits([f"idle_slot={text}"]).idle_slot_us == seconds * 1_000_000
+    assert read_value(SETTINGS, "node_dead_after", text) == seconds * 1_000_000
 
 
 @pytest.mark.parametrize(

@@ -13,12 +13,14 @@ from __future__ import annotations
 import ipaddress
 import random
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
 from txndb.cluster.members.addresses import parse_address
+from txndb.cluster.quantities import SIZE_UNITS, read_duration, read_size
 from txndb.errors import ProtocolError, SqlError, StoreError
 from txndb.errors.sqlstate import SqlState
 from txndb.resources.limits import CEILINGS, DRAIN_S, NodeLimits
@@ -191,9 +193,24 @@ def parse_locality(text: str) -> dict[str, str]:
     return locality
 
 
-_NUMBER: Final = re.compile(r"(\d+(?:\.\d+)?)\s*([A-Za-z]*)\Z")
-_BYTES: Final = {"": 1, "B": 1, "kB": 1024, "MB": 1024**2, "GB": 1024**3}
-_US: Final = {"us": 1, "ms": 1000, "s": 1_000_000, "min": 60_000_000, "h": 3_600_000_000}
+def _read_limit(key: str, text: str) -> int:
+    """Parse the value of a field of `NodeLimits`. Raise `ValueError` with a description of what is expected."""
+    read: Callable[[str], int] = int
+    expected = "a whole number"
+    if key.endswith("_us"):
+        read = read_duration
+        expected = "a duration with a unit, such as 500ms, 30s or 7d"
+    elif key.endswith("_bytes"):
+        read = read_size
+        expected = "a size, such as 64kB, 16MB or 1GB"
+    try:
+        number = read(text)
+    except ValueError:
+        raise ValueError(expected) from None
+    # A bare number would mean seconds here, but milliseconds in most of PostgreSQL's settings.
+    if read is read_duration and number and re.fullmatch(r"[\s\d.+]+", text):
+        raise ValueError(expected)
+    return number
 
 
 def parse_limits(texts: Sequence[str]) -> NodeLimits:
@@ -208,13 +225,11 @@ def parse_limits(texts: Sequence[str]) -> NodeLimits:
         key = known.get(name)
         if key is None:
             raise ConfigError(f"--limit {text}: there is no such limit", hint=f"Limits: {', '.join(known)}.")
-        units = _US if key.endswith("_us") else _BYTES if key.endswith("_bytes") else {"": 1}
-        found = _NUMBER.match(value)
-        if found is None or (found[2] not in units and (found[1], found[2]) != ("0", "")):
-            names = ", ".join(unit for unit in units if unit)
-            raise ConfigError(f"--limit {text}: expected a number{f' with a unit: {names}' if names else ''}")
-        number = int(float(found[1]) * units.get(found[2], 1))
-        if number > CEILINGS.get(key, number) or (
+        try:
+            number = _read_limit(key, value)
+        except ValueError as error:
+            raise ConfigError(f"--limit {text}: expected {error}") from None
+        if not 0 <= number <= CEILINGS.get(key, number) or (
             number == 0 and key not in ("lock_wait_us", "columnar_bytes", "worker_processes")
         ):
             expected = f"a value from 1 to {CEILINGS[key]}" if key in CEILINGS else "a value of at least 1"
@@ -225,11 +240,10 @@ def parse_limits(texts: Sequence[str]) -> NodeLimits:
 
 def parse_size(option: str, text: str) -> int:
     """Parse the value of `--cache` or `--memory`, such as 512MB."""
-    found = _NUMBER.match(text.strip())
-    size = int(float(found[1]) * _BYTES.get(found[2], 0)) if found else 0
-    if not _BYTES["MB"] <= size < 1 << 50:
-        raise ConfigError(f"{option} {text}: expected a size of at least 1MB, with a unit: kB, MB, GB")
-    return size
+    with suppress(ValueError):
+        if SIZE_UNITS["MB"] <= (size_bytes := read_size(text)) < 1 << 50:
+            return size_bytes
+    raise ConfigError(f"{option} {text}: expected a size of at least 1MB, with a unit: kB, MB, GB, TB")
 
 
 def parse_processes(text: str) -> int | None:

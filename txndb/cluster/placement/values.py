@@ -5,27 +5,15 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Mapping
-from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
 from txndb.cluster.policy import LocalityConstraints
-from txndb.errors import TxndbError, sql_error
+from txndb.cluster.quantities import SIZE_UNITS, TIME_UNITS, read_duration, read_size
+from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql import types
-from txndb.sql.types.core import INTERVAL
-from txndb.sql.types.datetime.interval import infinite_sign, sort_key
 
 REPLICAS_MAX: Final = 9
 TEXT_MAX: Final = 4096
-_TIME_UNITS: Final = {
-    "d": 86_400_000_000,
-    "h": 3_600_000_000,
-    "min": 60_000_000,
-    "s": 1_000_000,
-    "ms": 1_000,
-    "us": 1,
-}
-_SIZE_UNITS: Final = {"GB": 1 << 30, "MB": 1 << 20, "kB": 1 << 10, "B": 1}
 _DEMAND: Final = re.compile(r"[+-][^=,\[\]{}\"]+=[^,\[\]{}\"]+")
 
 
@@ -35,24 +23,6 @@ class SettingType(NamedTuple):
     read: Callable[[str], Any]
     show: Callable[[Any], str]
     expected: str
-
-
-def read_duration(text: str) -> int:
-    """Parse SQL interval text, such as '5 min', into microseconds. Raise `ValueError` if it is invalid."""
-    try:
-        span = types.parse_text(INTERVAL, text)
-    except TxndbError as error:
-        raise ValueError(text) from error
-    if infinite_sign(span):
-        raise ValueError(text)
-    return sort_key(span)
-
-
-def _read_size(text: str) -> int:
-    match = re.fullmatch(r"(\d+(?:\.\d+)?) *(?:([kmg])i?)?b?", text.lower())
-    if match is None:
-        raise ValueError(text)
-    return int(Decimal(match[1]) * 1024 ** " kmg".index(match[2] or " "))
 
 
 def _number_type(
@@ -121,14 +91,14 @@ def _show_list(parts: tuple[str, ...]) -> str:
     return f"[{', '.join(parts)}]"
 
 
-_YEAR: Final = 365 * _TIME_UNITS["d"]
+_YEAR: Final = 365 * TIME_UNITS["d"]
 SETTINGS: Final = {
-    "node_dead_after": _number_type(read_duration, _TIME_UNITS, 2_000_000, _YEAR),
-    "snapshot_rate": _number_type(_read_size, _SIZE_UNITS, 1 << 20, 1 << 40),
+    "node_dead_after": _number_type(read_duration, TIME_UNITS, 2_000_000, _YEAR),
+    "snapshot_rate": _number_type(read_size, SIZE_UNITS, 1 << 20, 1 << 40),
     "rebalance": SettingType(_read_switch, lambda value: "on" if value else "off", "on or off"),
     "range_split_load": _number_type(int, {}, 10, 1_000_000, off=True),
-    "range_merge_after": _number_type(read_duration, _TIME_UNITS, 1_000_000, _YEAR, off=True),
-    "consistency_check_interval": _number_type(read_duration, _TIME_UNITS, 1_000_000, _YEAR, off=True),
+    "range_merge_after": _number_type(read_duration, TIME_UNITS, 1_000_000, _YEAR, off=True),
+    "consistency_check_interval": _number_type(read_duration, TIME_UNITS, 1_000_000, _YEAR, off=True),
 }
 ZONE_OPTIONS: Final = {
     "num_replicas": _number_type(int, {}, 1, REPLICAS_MAX),
@@ -140,7 +110,7 @@ ZONE_OPTIONS: Final = {
         lambda value: _show_list(tuple(map(_show_list, value))),
         "'[[+region=eu], [+region=us]]'",
     ),
-    "range_max_bytes": _number_type(_read_size, _SIZE_UNITS, 1 << 20, 1 << 40),
+    "range_max_bytes": _number_type(read_size, SIZE_UNITS, 1 << 20, 1 << 40),
 }
 
 
