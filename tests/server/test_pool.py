@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from txndb.memory.budget import MemoryBudget
+from txndb.memory.budget import MemoryBudget, MemoryKind
 from txndb.resources.limits import NodeLimits
 from txndb.resources.scheduler import TENANT, Scheduler, Share
 from txndb.server.pool import core
@@ -93,12 +93,26 @@ def test_canceled_task_ends_its_worker_and_does_not_answer_the_next_one():
     with_pool(work)
 
 
-@pytest.mark.parametrize("options", [{"worker_processes": 0}, {"working_bytes": WORKER_BYTES}])
-def test_tasks_run_in_the_node_if_workers_are_turned_off_or_lack_memory(options):
+def test_cache_gives_way_to_a_worker():
     async def work(pool, memory):
-        assert not pool.has_workers() and await pool.run(os.getpid) == os.getpid()
+        cache = memory.open(MemoryKind.CATALOG_ROWS, None)
+        cache.pin(2 * WORKER_BYTES)
+        memory.evictors.append(lambda _bytes: cache.pin(0))
+        assert pool.has_workers()
 
-    assert not with_pool(work, **options)
+    assert not with_pool(work)
+
+
+@pytest.mark.parametrize(
+    ("options", "is_refused"), [({"worker_processes": 0}, False), ({"working_bytes": WORKER_BYTES}, True)]
+)
+def test_tasks_run_in_the_node_if_workers_are_turned_off_or_lack_memory(options, is_refused):
+    async def work(pool, memory):
+        memory.evictors.append(lambda _bytes: pytest.fail("a cache was emptied in vain"))
+        assert not pool.has_workers() and await pool.run(os.getpid) == os.getpid()
+        assert memory.metrics()["txndb_worker_refusals_total"] == (2 if is_refused else 0)
+
+    assert ["Raise --memory" in line for line in with_pool(work, **options)] == ([True] if is_refused else [])
 
 
 def test_node_uses_no_workers_of_another_installation(monkeypatch):

@@ -208,6 +208,7 @@ class MemoryBudget:
         """The reservations that hold any memory."""
         self._values: dict[int, tuple[object, Reservation]] = {}
         self.refusals = 0
+        self.worker_refusals = 0
         self.scratch_bytes = Counter[Owner]()
         self.holders: Iterable[Holder] = ()
         """The node's sessions."""
@@ -221,6 +222,7 @@ class MemoryBudget:
             "txndb_memory_pinned_bytes": self.pinned_bytes,
             "txndb_memory_spills_total": self.spills,
             "txndb_memory_refusals_total": self.refusals,
+            "txndb_worker_refusals_total": self.worker_refusals,
         }
 
     def open_scratch(self, owner: Owner = None) -> Scratch:

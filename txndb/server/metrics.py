@@ -59,6 +59,7 @@ BY_SUBJECT: Final = {
         "txndb_memory_pinned_bytes": "The working memory in use that cannot spill to disk.",
         "txndb_memory_spills_total": "Temporary files opened for data that did not fit in memory.",
         "txndb_memory_refusals_total": "Statements and sessions ended by a lack of memory or scratch space.",
+        "txndb_worker_refusals_total": "Times that bulk work got no new worker process for lack of memory.",
     },
     "Replication": {
         "txndb_ranges": "Replicas on this node.",

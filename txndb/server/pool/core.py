@@ -35,6 +35,7 @@ class ProcessPool:
         self._event = event
         self._identity = code_identity()
         self._may_start = memory.limits.worker_processes > 0
+        self._has_reported_refusal = False
         self._places = asyncio.Semaphore(max(1, min(memory.limits.worker_processes, usable_cores() - 1)))
         self.workers: set[WorkerProcess] = set()
         self._idle: dict[WorkerProcess, asyncio.TimerHandle] = {}
@@ -44,7 +45,24 @@ class ProcessPool:
         return bool(self.workers) or self._can_start()
 
     def _can_start(self) -> bool:
-        return self._may_start and self._memory.has_room_for(WORKER_BYTES)
+        """Return whether a worker may be started, after shrinking the caches if that makes room for it."""
+        if not self._may_start:
+            return False
+        memory = self._memory
+        if memory.bytes_by_kind[MemoryKind.DUCKDB] + WORKER_BYTES <= memory.spill_above_bytes:
+            memory.evict_for(WORKER_BYTES)
+        if memory.has_room_for(WORKER_BYTES):
+            self._has_reported_refusal = False
+            return True
+        memory.worker_refusals += 1
+        if not self._has_reported_refusal and not self.workers:
+            self._has_reported_refusal = True
+            self._event(
+                f"loads and snapshots run more slowly without a worker process, which needs {WORKER_BYTES >> 20} MB of "
+                f"working memory, while {max(0, memory.spill_above_bytes - memory.bytes) >> 20} MB are free for it. "
+                "Raise --memory"
+            )
+        return False
 
     async def run(self, task: Callable[[], T]) -> T:
         async with self._places:
