@@ -39,7 +39,7 @@ files_marked = $(shell grep -rlE --include='test_*.py' 'mark\.$(1)\b' tests | so
 # The suite starts many processes: without bytecode each spends a second of processor time on compiling what it imports.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo docs test test-slow test-aged test-alone test-all test-live release-check durations records sqlalchemy-2.0 duckdb-1.5.6 duckdb-2.0.1 check lint golden sim soak canaries fuzz busy bench ledger clean venv
+.PHONY: demo docs test test-slow test-aged test-alone test-all test-live release-check durations records sqlalchemy-2.0 duckdb-1.5.6 duckdb-2.0.1 lowest-versions check lint golden sim soak canaries fuzz busy bench ledger clean venv
 venv: $(STAMP)
 
 $(BIN)/pip:
@@ -116,6 +116,25 @@ duckdb-1.5.6 duckdb-2.0.1: $(STAMP)
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --upgrade --no-deps --target $(VENV)/$@ $(subst -,==,$@)
 	PYTHONPATH=$(VENV)/$@ $(PYTEST) -q tests/fuzz/test_duckdb_passes.py tests/fuzz/test_columnar.py \
 		tests/cluster/columnar/test_duckdb.py
+
+# Each dependency gets the lowest version that pyproject.toml allows. Those versions need Python 3.11.
+LOWEST := $(VENV)/lowest-versions
+UV := $(VENV)/uv/bin/uv --quiet
+LOWEST_TESTS := tests/client/test_arrow_results.py tests/client/test_dataframes.py tests/client/test_numpy.py \
+	tests/client/test_sqlalchemy.py tests/cron/test_schedule_syntax.py tests/security/test_certificates_and_hba.py \
+	tests/server/test_transport.py tests/shell/test_commands.py tests/shell/test_screen.py tests/storage/test_engine.py \
+	tests/test_dependencies.py tests/testing/test_example.py \
+	tests/client/test_dask.py::test_frames_show_the_tables_as_they_were_at_the_call \
+	tests/sql/parse/test_grammar.py::test_grammar_has_only_the_expected_shift_reduce_conflicts \
+	tests/backup/test_cloud.py::test_each_store_lists_reads_and_deletes_files_and_reports_a_refused_one
+lowest-versions: $(STAMP)
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --upgrade --target $(VENV)/uv uv
+	$(UV) venv --clear --python 3.11 $(LOWEST)
+	$(UV) pip install --python $(LOWEST) --resolution lowest-direct --only-binary :all: -r pyproject.toml \
+		$(addprefix --extra ,columns dask psycopg s3 sqlalchemy sqlite)
+	$(UV) pip install --python $(LOWEST) --no-deps -e .
+	$(UV) pip install --python $(LOWEST) hypothesis pytest pytest-timeout
+	$(LOWEST)/bin/python -m pytest -q -W ignore::DeprecationWarning $(LOWEST_TESTS)
 
 golden: $(STAMP)
 	TXNDB_REWRITE_GOLDEN=1 $(PYTEST) -q -p no:randomly tests -m golden
