@@ -11,8 +11,8 @@ from txndb.client.tls_options import TlsOptions
 from txndb.server.access.certificates import Certificates
 from txndb.server.access.rules import Client, default_rules, parse_rules, read_rules
 from txndb.shell.prompt import _history
+from txndb.text.files import FileError
 from txndb.tls.cli import command
-from txndb.tls.text import FileError
 from txndb.tls.tunnel import Tunnel
 
 

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 
 from txndb.client.errors import InterfaceError
 from txndb.host.platform import WINDOWS
+from txndb.text.files import decode
 
 
 def read_service(name: str, *, uses_variables: bool) -> list[tuple[str, str]]:
@@ -33,8 +34,8 @@ def _default_path() -> str:
 
 def _read_group(path: str, name: str) -> list[tuple[str, str]] | None:
     try:
-        with open(path, encoding="utf-8-sig") as file:
-            lines = [line.strip() for line in file]
+        with open(path, "rb") as file:
+            lines = [line.strip() for line in decode(file.read()).split("\n")]
     except FileNotFoundError:
         return None
     except (OSError, UnicodeError) as error:

@@ -16,6 +16,7 @@ from txndb.client.errors import warn
 from txndb.client.target import Target
 from txndb.host.platform import WINDOWS
 from txndb.text.deferred_pattern import DeferredPattern
+from txndb.text.files import decode
 
 _FIELD: Final = r"((?:\\.?|[^:\\])*+)"
 _ENTRY: Final = DeferredPattern(":".join([_FIELD] * 5))
@@ -72,8 +73,9 @@ def _read_entries(path: str) -> list[tuple[str, ...]]:
                 f'the password file "{path}" is ignored, because other users have access: set its mode to 0600'
             )
             return []
-        with open(path, encoding="utf-8-sig", errors="surrogateescape", newline="\n") as file:
-            lines = [line.rstrip("\r\n") for line in file if not line.startswith("#")]
+        with open(path, "rb") as file:
+            text = decode(file.read(), "surrogateescape")
     except (OSError, ValueError):  # ValueError: the path contains a NUL character.
         return []
+    lines = [line.rstrip("\r") for line in text.split("\n") if not line.startswith("#")]
     return [entry.groups() for line in lines if (entry := _ENTRY.match(line))]

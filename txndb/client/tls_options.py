@@ -11,8 +11,8 @@ from typing import Final
 from txndb.client.errors import InterfaceError
 from txndb.errors.sqlstate import SqlState
 from txndb.pgwire.wanted_node import node_label
+from txndb.text.files import FileError, stamp
 from txndb.tls.client import ClientTls
-from txndb.tls.text import FileError, stamp
 from txndb.tls.tunnel import POSTGRESQL, Tunnel, reason_of
 
 DEFAULT_FILES: Final = {

@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from txndb.host import silence
+from txndb.text.files import FileError
 from txndb.tls.client import ClientTls
-from txndb.tls.text import FileError
 from txndb.tls.tunnel import Tunnel, reason_of
 
 RECEIVE_BYTES: Final = 64 * 1024

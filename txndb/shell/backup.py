@@ -18,6 +18,7 @@ from txndb.client import Connection, Error
 from txndb.server.cli import fail
 from txndb.shell.main import open_target
 from txndb.sql.types.text.strings import quote_ident, quote_literal
+from txndb.text.files import decode
 
 _POLL_S: Final = 0.5
 _SECRET_BYTES_MAX: Final = 4096
@@ -72,10 +73,10 @@ def _encryption(command: Callable[..., None]) -> Callable[..., None]:
 def _read_secret(file: BinaryIO) -> str:
     """Read a passphrase or key from a one-line file, and return it as an SQL string literal."""
     data = file.read(_SECRET_BYTES_MAX + 1)
-    text = data.decode("utf-8-sig", "replace").rstrip("\r\n")
+    text = decode(data, "replace").rstrip("\r\n")
     if not text or len(data) > _SECRET_BYTES_MAX or not set(text).isdisjoint("\0\n\ufffd"):
         raise click.UsageError(
-            f"The passphrase or key must be one line of UTF-8, of 1 to {_SECRET_BYTES_MAX} bytes."
+            f"The passphrase or key must be one line of text, of 1 to {_SECRET_BYTES_MAX} bytes."
         )
     return quote_literal(text)
 

@@ -18,8 +18,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from txndb.host import platform
+from txndb.text.files import FileError
 from txndb.tls.files import CertificateChain, as_pem
-from txndb.tls.text import FileError
 from txndb.tls.tunnel import NODE_NAME
 
 _HOST: Final = re.compile(r"(\*\.)?[\w-]+(\.[\w-]+)*", re.ASCII)

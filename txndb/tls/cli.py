@@ -12,9 +12,9 @@ from urllib.parse import quote
 import click
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from txndb.text.files import FileError
 from txndb.tls.authority import files_of, new_authority, new_client, new_node, save
 from txndb.tls.files import CertificateChain, as_pem, read_certificates
-from txndb.tls.text import FileError
 
 _DIRECTORY: Final = click.Path(path_type=Path, file_okay=False)
 _DAYS: Final = click.IntRange(1, 36500)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import msgspec
 
-from txndb.tls.text import FileError
+from txndb.text.files import FileError
 from txndb.tls.tunnel import POSTGRESQL
 
 

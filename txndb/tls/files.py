@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat
 
-from txndb.tls.text import FileError, as_text, read_bytes
+from txndb.text.files import FileError, as_text, read_bytes
 
 
 def _is_der(data: bytes) -> bool:

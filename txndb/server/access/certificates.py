@@ -10,9 +10,9 @@ from typing import Final
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from txndb.server.access.reloading import ReloadingFile
+from txndb.text.files import FileError, as_text, read_bytes
 from txndb.tls.authority import new_authority, new_node
 from txndb.tls.files import CertificateChain, as_pem, end_point, read_certificates
-from txndb.tls.text import FileError, as_text, read_bytes
 from txndb.tls.tunnel import NODE_NAME, POSTGRESQL, Tunnel, reason_of
 
 _FILES: Final = (

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, Generic, TypeVar
 
-from txndb.tls.text import FileError, stamp
+from txndb.text.files import FileError, stamp
 
 T = TypeVar("T")
 RETRY_S: Final = 1.0

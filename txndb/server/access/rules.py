@@ -14,7 +14,7 @@ from ipaddress import IPv4Network, IPv6Address, IPv6Network, ip_address, ip_netw
 from pathlib import Path
 from typing import Final
 
-from txndb.tls.text import FileError, as_text, read_bytes
+from txndb.text.files import FileError, as_text, read_bytes
 
 _KINDS: Final[dict[str, tuple[bool, ...]]] = {
     "host": (False, True),

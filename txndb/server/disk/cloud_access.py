@@ -11,6 +11,7 @@ from typing import Final
 
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.backup.archive import CredentialsError
+from txndb.text.files import decode
 
 S3_SECRETS: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN")
 GCS_SECRETS: Final = ("GOOGLE_BEARER_TOKEN",)
@@ -36,7 +37,7 @@ class CloudAccess:
         if self.credentials_file is None:
             return {}
         try:
-            text = self.credentials_file.read_text("ascii", "replace")
+            text = decode(self.credentials_file.read_bytes(), "replace")
         except OSError as error:
             message = f"could not read the credentials file {self.credentials_file}: {error.strerror}"
             raise CredentialsError(SqlState.INVALID_AUTHORIZATION_SPECIFICATION, message) from None

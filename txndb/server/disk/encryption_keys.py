@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.hazmat.primitives.keywrap import InvalidUnwrap, aes_key_unwrap, aes_key_wrap
 
 from txndb.errors import StoreError
-from txndb.tls.text import FileError, as_text, read_bytes
+from txndb.text.files import FileError, as_text, read_bytes
 
 KEY_CHARS_MIN: Final = 32
 FORMAT: Final = 1

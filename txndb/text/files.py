@@ -1,12 +1,14 @@
-"""Reads small files such as certificates and keys. Text may be UTF-8 with or without a byte order mark, or UTF-16 with
-a byte order mark, and may have CRLF line endings, because editors and shells save files in all these forms.
+"""Reads the small files that users write, such as certificates, keys, credentials and access rules.
+
+Editors and shells save text as UTF-8 with or without a byte order mark, or as UTF-16 with one.
 """
 
 from __future__ import annotations
 
-import codecs
 import stat
 from pathlib import Path
+
+import webencodings
 
 from txndb.errors import StoreError
 from txndb.errors.sqlstate import SqlState
@@ -39,9 +41,15 @@ def stamp(path: Path) -> tuple[int, ...]:
     return facts.st_ino, facts.st_ctime_ns, facts.st_size
 
 
+def decode(data: bytes, errors: str = "strict") -> str:
+    """Return the text of a user's file. `errors` is as in `bytes.decode`."""
+    text: str = webencodings.decode(data, "utf-8", errors)[0]
+    return text
+
+
 def as_text(data: bytes, path: Path) -> str:
-    wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    text = data.decode("utf-16" if wide else "utf-8-sig", "replace")
+    """Return the text of a file, with lines that end in LF. Raise `FileError` if it is not text."""
+    text = decode(data, "replace")
     if "\0" in text or "\ufffd" in text:
         raise FileError(f"{path} is neither UTF-8, nor UTF-16 with a byte order mark")
     return text.replace("\r\n", "\n").replace("\r", "\n")
