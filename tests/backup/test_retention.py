@@ -22,6 +22,7 @@ from txndb.sql.backup.archive import (
     RefusedFileError,
     name_prefix,
 )
+from txndb.sql.backup.chains import usable_chain
 from txndb.sql.backup.encryption import Keyring
 from txndb.sql.backup.retention import delete_expired
 from txndb.sql.catalog.activity import CopyProgress
@@ -30,8 +31,9 @@ SCHEDULE = 7
 
 
 class CountingBucket(Bucket):
-    def __init__(self):
+    def __init__(self, writes_summaries=True):
         super().__init__("b")
+        self.writes_summaries = writes_summaries
         self.refused = set()
         self.manifests_read = []
         self.reads = 0
@@ -67,6 +69,11 @@ class CountingBucket(Bucket):
             at=at,
             schedule=schedule,
         )
+        if base is not None and self.writes_summaries:
+            archive = self.archive()
+            await archive.names()
+            backup.earlier = (await usable_chain(archive, base)).summary
+            self.manifests_read.clear()
         self.files[backup.name + STARTED] = backup.started_text
         await BackupWriter(self.archive(), backup, 1, bytes).write_manifest()
         return backup
@@ -112,7 +119,7 @@ def expired_in_model(backups, cutoff_us, in_use, unreadable=frozenset()):
 
 async def check_random_location(rng):
     """Return whether any backup was deleted, and whether fewer were than if all manifests had been readable."""
-    bucket = CountingBucket()
+    bucket = CountingBucket(writes_summaries=rng.random() < 0.5)
     backups = []
     count = rng.choice([3, 10, 45])
     for at_us in range(1, count):
@@ -153,7 +160,7 @@ def test_retention_reads_newer_manifests_only_before_it_deletes_and_then_several
             backups.append(await bucket.add(at_us, backups[-1] if at_us % 10 else None))
         newest = await bucket.add(100)
         assert await bucket.apply_retention(newest, 9) == set()
-        assert len(bucket.manifests_read) == 10
+        assert len(bucket.manifests_read) == 1
         assert await bucket.apply_retention(newest, 10) == {backup.name for backup in backups[:10]}
         assert bucket.reads_max == MANIFESTS_AT_ONCE
 

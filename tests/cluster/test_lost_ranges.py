@@ -97,9 +97,9 @@ def test_table_with_a_lost_range_rejects_reads_and_writes_until_it_is_dropped_an
         "REINDEX TABLE part",
         "CREATE TABLE copied AS TABLE part",
         "BACKUP INTO 'c'",
-        "BACKUP TABLE whole INTO LATEST IN 'b'",
     ):
         assert world.refusal(statement) == LOST, statement
+    assert world.refusal("BACKUP TABLE whole INTO LATEST IN 'b'")[0] == "72000"
     assert world.refusal(f"SELECT count(*) FROM part AS OF SYSTEM TIME '{before}'")[0] == "72000"
     world.sql("SET txndb.columnar = on")
     assert world.refusal("SELECT sum(v) FROM part") == LOST

@@ -25,7 +25,7 @@ from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.range_health import Circumstances, RangeHealth
 from txndb.cluster.readiness import StartStep
 from txndb.cluster.role import NodeRole
-from txndb.encoding.keys import TABLES
+from txndb.encoding.keys import KEY_MIN, TABLES
 from txndb.errors import TxndbError, UnavailableError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import NodeId
@@ -219,7 +219,16 @@ class Health:
         own = [loop_watch.PROBLEM] if self._node.loop_watch.is_slow else []
         if not self._node.store.capacity.has_room:
             own.append("the disk is full, so only reads and the removal of data work")
+        if self._lacks_machines_after_recovery():
+            own.append("a forced recovery has left too few machines for the zones' replicas. Join new nodes")
         return own + [_WARNINGS[name] for name in self._collations.troubles() | self._upgrades.troubles()]
+
+    def _lacks_machines_after_recovery(self) -> bool:
+        policy = self._node.policy
+        members = (member for member in self._node.all_members() if not policy.stage(member.node))
+        machine_count = count_machines(members)
+        # The catalog has as many replicas as any table.
+        return machine_count < policy.replicas_expected(KEY_MIN, machine_count)
 
     def _has_lost_catalog(self) -> bool:
         return next(iter(self.ranges().without_quorum), TABLES) < TABLES

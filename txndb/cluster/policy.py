@@ -93,6 +93,12 @@ class Policy(msgspec.Struct, frozen=True):
     stages: dict[NodeId, DecommissionStage] = {}
     drained: dict[NodeId, int] = {}
     """The drained nodes, which must hold no leases, each with its incarnation, so that a restart ends the drain."""
+    machines_before_recovery: int = 0
+    """How many machines the cluster had before a forced recovery removed some (G13)."""
+
+    def replicas_expected(self, key: bytes, machine_count: int) -> int:
+        """Return how many replicas a healthy range has. A cluster that never had enough machines lacks none."""
+        return min(self.zone_at(key).num_replicas, max(machine_count, self.machines_before_recovery))
 
     def stage(self, node: NodeId) -> DecommissionStage:
         """Return a member's stage of decommissioning."""

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from txndb.cluster.environment import Environment
 from txndb.cluster.identity import RECOVERED_KEY, load_identity, load_members, save_identity
+from txndb.cluster.machines import count_machines
 from txndb.cluster.members.old_clusters import lifted
 from txndb.cluster.placement.keeper import COPY_KEY, encode_policy, stored_policy
 from txndb.cluster.policy import DecommissionStage, Policy
@@ -201,7 +202,11 @@ class QuorumRecovery:
         stages = {
             node: max(self._policy.stage(node), DecommissionStage.REFUSED) for node in sorted(self._lost)
         }
-        batch.put(COPY_KEY, encode_policy(replace(self._policy, stages=self._policy.stages | stages)))
+        machine_count = max(self._policy.machines_before_recovery, count_machines(load_members(self._engine)))
+        policy = replace(
+            self._policy, stages=self._policy.stages | stages, machines_before_recovery=machine_count
+        )
+        batch.put(COPY_KEY, encode_policy(policy))
         save_identity(self._engine, lifted(self._identity), batch)
         recovered: list[RangeId] = []
         while due := [finding.descriptor for finding in self.findings() if not finding.left_because]:

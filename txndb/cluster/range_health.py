@@ -70,6 +70,7 @@ class RangeHealth:
 
     def _judge(self, descriptors: list[RangeDescriptor], circumstances: Circumstances) -> None:
         present, stalled, policy, machine_count = circumstances
+        machines_max = max(machine_count, policy.machines_before_recovery)
         without_quorum = {}
         under_replicated = {}
         by_voters: dict[object, tuple[bool, int]] = {}
@@ -81,7 +82,7 @@ class RangeHealth:
             has_quorum, count = by_voters[voters]
             if not has_quorum:
                 without_quorum[descriptor.start] = descriptor
-            if count < machine_count and count < policy.zone_at(descriptor.start).num_replicas:
+            if count < machines_max and count < policy.replicas_expected(descriptor.start, machine_count):
                 under_replicated[descriptor.start] = descriptor
         self.without_quorum.update(without_quorum)
         self.under_replicated.update(under_replicated)

@@ -16,6 +16,7 @@ from txndb.cluster.feed.rounds import ClusterFeed
 from txndb.cluster.follower_reads import FollowerReads
 from txndb.cluster.housekeeping.garbage import holds_much
 from txndb.cluster.lost_ranges import release_withheld_ranges
+from txndb.cluster.new_history import announce_recovery
 from txndb.cluster.notifier import Notifier
 from txndb.cluster.outgoing import OutgoingConnection, open_connection
 from txndb.cluster.placement.control import Control
@@ -180,7 +181,7 @@ class SqlNode:
                     await self._write_first_rows()
                     await self._node.split_queue.separate_system_data()
                 await release_withheld_ranges(self._node, self.services)
-                await self.replication.slots.invalidate_after_recovery()
+                await announce_recovery(self._node)
                 self._started = True
                 return
             except (SnapshotTooOldError, RetryError, UnavailableError, OutcomeUnknownError):

@@ -174,7 +174,7 @@ class NodeResources:
         self.staging_room: dict[NodeId, int] = {}
         """The bytes that each node's disk would have left after resolving everything staged on it (W4)."""
         self.may_have_lost_commits = False
-        """Whether this store was recovered by force, and the replication slots may not be invalid yet (X16)."""
+        """Whether this store was recovered by force, and slots and backups may not know that yet (X16, J18)."""
         self.pacer = ResolvePacer()
         self.contention: ContentionLog | None = None
         self.absent: set[NodeId] = set()
@@ -410,9 +410,9 @@ class Replica:
             return api.NotLeaseholder(self.range_id, self.leader_hint(), descriptor=descriptor)
         if isinstance(request, api.TransferLease):
             return self._on_transfer(leaseholder, request)
+        if self._room.may_have_lost_commits and _reads_history(request):
+            return api.NotLeaseholder(self.range_id, ReplicaId(0))
         if type(request) is api.ReadChanges:  # These requests say nothing about the load or the clients.
-            if self._room.may_have_lost_commits:
-                return api.NotLeaseholder(self.range_id, ReplicaId(0))
             return leaseholder.handle(request, handle)
         meter = leaseholder.meter
         meter.requests += 1
@@ -773,3 +773,10 @@ class Replica:
             self.state.validate()
         if self.leaseholder is not None:
             self.leaseholder.validate()
+
+
+def _reads_history(request: api.Request) -> bool:
+    """Return whether a request asks for the changes of a period, as those of slots and backups do."""
+    return isinstance(request, api.ReadChanges) or (
+        isinstance(request, api.SnapshotScan) and request.period is not None
+    )

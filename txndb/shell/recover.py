@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 _TABLES_NAMED: Final = 20
 _WARNING: Final = """\
 A transaction over several ranges may be partially applied, and indexes may disagree with their tables.
-Check the data afterwards, or restore a backup instead. The lost nodes can never come back."""
+The latest backup may hold commits that this node lacks, so consider restoring it instead.
+Afterwards, check the data and take a full backup. The lost nodes can never come back."""
 _NO_RANGE_1: Final = """\
 This node has no replica of range 1, which lists all ranges, so it cannot tell whether one has lost every replica.
   Run the command on the other surviving nodes too. If none has range 1, restore a backup into a new cluster."""

@@ -54,11 +54,10 @@ class RivalIndexes:
             )
             self._switches.append(f"REINDEX INDEX {self._draw_manner()} rival_{number}")
         await client.single("DELETE FROM owners", writes=True)
-        if is_partitioned:
-            await client.single("ALTER TABLE owners ADD UNIQUE (name)")
-        else:
-            await client.single('CREATE UNIQUE INDEX ON owners (name COLLATE "POSIX")')
+        if not is_partitioned and await _add_collated_index(client):
             self._switches.append(f"CREATE UNIQUE INDEX {self._draw_manner()} ON owners (name)")
+        else:
+            await client.single("ALTER TABLE owners ADD UNIQUE (name)")
         await client.single("CREATE TABLE pets (owner TEXT REFERENCES owners (name))")
         await client.single(_ADD_OWNERS, writes=True)
 
@@ -123,3 +122,14 @@ async def _fail_to_build(client: SqlClient, sql: str) -> None:
     except TxndbError as error:
         if error.code != SqlState.UNIQUE_VIOLATION:
             raise
+
+
+async def _add_collated_index(client: SqlClient) -> bool:
+    """Return whether it worked, which needs ICU."""
+    try:
+        await client.single('CREATE UNIQUE INDEX ON owners (name COLLATE "en-x-icu")')
+    except TxndbError as error:
+        if error.code not in (SqlState.FEATURE_NOT_SUPPORTED, SqlState.UNDEFINED_OBJECT):
+            raise
+        return False
+    return True

@@ -1,4 +1,4 @@
-"""Measures the replication slots, and invalidates those that would fill a disk or have lost changes (rule X16).
+"""Measures the replication slots, and invalidates those that would fill a disk or have no reader (rule X16).
 
 Every node does this, because each knows only its own disk. A slot is announced as at risk, in the log and in the
 metrics, before it is invalidated.
@@ -10,15 +10,13 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from txndb.cluster.identity import RECOVERED_KEY
 from txndb.cluster.replicas.store.capacity import low_space_bytes
 from txndb.cluster.role import NodeRole
 from txndb.primitives.metric_labels import with_labels
-from txndb.sql.catalog.slots import Slot, delete_slot, put_slot, read_slot, read_slots
+from txndb.sql.catalog.slots import Slot, delete_slot, put_slot, read_slot
 from txndb.sql.catalog.virtual import ClusterSessions
 from txndb.sql.replication.slots import commit_alone
 from txndb.sql.replication.status import SlotStatus, slot_statuses
-from txndb.storage.engine import WriteBatch
 from txndb.txn.api import Txn
 
 NOTICE_US: Final = 120_000_000
@@ -128,20 +126,3 @@ class SlotMonitor:
 
         if await commit_alone(self._node, end) and reason is not None:
             self._node.env.event(f"invalidated replication slot {seen.name}, because {reason}")
-
-    async def invalidate_after_recovery(self) -> None:
-        """Invalidate all slots if this store was recovered by force. Until then, its ranges serve no changes."""
-        node = self._node
-        if not node.store.resources.may_have_lost_commits:
-            return
-
-        async def invalidate(txn: Txn) -> None:
-            for slot in await read_slots(txn):
-                put_slot(txn, replace(slot, invalid_reason="a forced recovery may have lost commits"))
-
-        await commit_alone(node, invalidate)
-        batch = WriteBatch()
-        batch.delete(RECOVERED_KEY)
-        node.store.writer.write(batch)
-        await node.store.writer.sync()
-        node.store.resources.may_have_lost_commits = False

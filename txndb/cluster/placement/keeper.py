@@ -47,7 +47,8 @@ def add_first_policy(batch: WriteBatch, policy: Policy, at: Timestamp) -> None:
 def newer_of(first: Policy, second: Policy) -> Policy:
     """Return the policy with the higher version, keeping any node that the other policy marks as refused.
 
-    Recovery from a lost quorum marks nodes as refused in the local copy only, and this must not be lost (G13).
+    Recovery from a lost quorum marks nodes as refused and counts the machines in the local copy only, and this must not
+    be lost (G13).
     """
     older, newer = (second, first) if first.version >= second.version else (first, second)
     refused = {
@@ -55,6 +56,8 @@ def newer_of(first: Policy, second: Policy) -> Policy:
         for node, stage in older.stages.items()
         if stage >= DecommissionStage.REFUSED > newer.stage(node)
     }
+    if older.machines_before_recovery > newer.machines_before_recovery:
+        newer = replace(newer, machines_before_recovery=older.machines_before_recovery)
     return replace(newer, stages=newer.stages | refused) if refused else newer
 
 

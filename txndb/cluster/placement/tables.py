@@ -51,12 +51,12 @@ _COLUMNS: Final = {
 def shape_of(
     descriptor: RangeDescriptor, leader: NodeId, policy: Policy, views: Mapping[NodeId, NodeView]
 ) -> RangeShape:
-    """Describe a range's replicas. A replica counts as missing only if there is a node that could hold it."""
+    """Describe a range's replicas."""
     voters = descriptor.sure_nodes()
     dead = [view.node for view in views_of(voters, views) if view.dead]
     learning = [node for node in map(node_of, descriptor.config.members) if node not in voters]
     machines = {view.machine for view in views.values() if not view.leaving}
-    wanted = min(policy.zone_at(descriptor.start).num_replicas, len(machines))
+    wanted = policy.replicas_expected(descriptor.start, len(machines))
     missing = max(0, wanted - len(voters) + len(dead))
     return RangeShape(
         range_id=descriptor.range_id,

@@ -23,7 +23,7 @@ import asyncio
 import hashlib
 import re
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Iterable, Sequence
 from contextlib import aclosing, suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -116,6 +116,25 @@ class BackupTarget(msgspec.Struct, frozen=True):
     tables: tuple[int, ...] = ()
 
 
+class History(msgspec.Struct, frozen=True):
+    """Identifies the history of the cluster in which a backup was taken (`txndb.sql.backup.history`)."""
+
+    recovered_us: int = 0
+    """The time of the latest forced recovery, if there was one."""
+    mark: bytes = b""
+    """The random mark that the cluster held at the backup's timestamp, if any."""
+
+
+class ChainSummary(msgspec.Struct, frozen=True):
+    """Describes the backups that an incremental one builds on (`txndb.sql.backup.chains`)."""
+
+    full: str
+    digest: str
+    """The checksum of their names."""
+    bypassed: tuple[str, ...]
+    """The backups that lie between them by name, and are not in the chain."""
+
+
 class Manifest(msgspec.Struct, kw_only=True):
     """A backup's metadata.
 
@@ -144,6 +163,9 @@ class Manifest(msgspec.Struct, kw_only=True):
     """How far `at` and the backup's name are ahead of wall time (rule T9)."""
     time_offset_changed_us: int = 0
     """The wall time since which that offset applied, or 0 if the cluster has never had one."""
+    history: History = History()
+    earlier: ChainSummary | None = None
+    """None in a full backup, and before release 0.23."""
 
     @property
     def wall_times_us(self) -> tuple[int, int]:
@@ -253,6 +275,8 @@ class Archive:
         self.location = location
         self.keyring = keyring
         self.progress = progress
+        self.listed: list[str] = []
+        """The names of the backups whose manifests the latest listing has shown, oldest first."""
         self.unfinished: list[str] = []
         """The names of backups that are still running or have failed: directories with neither a manifest nor a `done`
         file.
@@ -264,6 +288,7 @@ class Archive:
         """List the completed backups, oldest first. Some may have lost their manifest since."""
         top = await self.location.names()
         found = {name.removesuffix(MANIFEST) for name in top if name.endswith(MANIFEST)}
+        self.listed = sorted(found)
         for name in top:
             if name not in found and _NAME.fullmatch(name) and await self._is_done(name):
                 found.add(name)
@@ -295,7 +320,7 @@ class Archive:
     async def key_for(self, name: str, derivation: Derivation | None) -> BackupKey | None:
         return await self.keyring.key_for(name, derivation, self.location.run_blocking)
 
-    async def intact(self, names: Sequence[str]) -> AsyncIterator[Manifest]:
+    async def intact(self, names: Iterable[str]) -> AsyncIterator[Manifest]:
         """Yield the readable manifests, and record the errors of the others in `faults`."""
         for name in names:
             try:
@@ -327,14 +352,16 @@ class Archive:
                 discard(read)
         return backups
 
-    async def is_restorable(self, last: Manifest) -> bool:
-        """Whether all manifests that this backup builds on can be read."""
+    async def restorable_chain(self, last: Manifest) -> list[Manifest]:
+        """Like `chain`, but if a manifest is unreadable, record those after it in `faults`, and return nothing."""
+        backups: list[Manifest] = []
         try:
-            await self.chain(last)
+            async for backup in self._back_to_full(last):
+                backups.append(backup)
         except BadFileError as error:
-            self.faults[last.name] = error
-            return False
-        return True
+            self.faults |= {backup.name: error for backup in backups}
+            return []
+        return backups[::-1]
 
     async def note_broken_chains(self, backups: Sequence[Manifest]) -> None:
         """Record in `faults` each incremental backup that depends on an unreadable manifest. `backups` must be sorted
@@ -345,7 +372,7 @@ class Archive:
             if backup.base in self.faults:
                 self.faults[backup.name] = self.faults[backup.base]
             elif backup.base and backup.base not in listed:
-                await self.is_restorable(backup)
+                await self.restorable_chain(backup)
 
     async def read(self, name: str) -> bytes:
         try:
@@ -371,10 +398,13 @@ class Archive:
 
     async def chain(self, last: Manifest) -> list[Manifest]:
         """Return the full backup and its incremental backups up to `last`."""
-        found = [last]
-        while found[-1].base:
-            found.append(await self.manifest(found[-1].base))
-        return found[::-1]
+        return [backup async for backup in self._back_to_full(last)][::-1]
+
+    async def _back_to_full(self, backup: Manifest) -> AsyncIterator[Manifest]:
+        yield backup
+        while backup.base:
+            backup = await self.manifest(backup.base)
+            yield backup
 
     async def pages(
         self, backup: Manifest, indexes: Collection[IndexLocation]

@@ -1,8 +1,9 @@
 """Deletes a schedule's backups after their retention period, but keeps those that are still needed for a restore (rule
 J8).
 
-A run first reads the manifests from before the cutoff, which it tells by their names. Only those backups can expire,
-and each further manifest can only save some of them. So it reads on, oldest first, only while any would be deleted.
+Only the backups from before the cutoff can expire, which a run tells by their names. It first reads their manifests,
+except those in the chain of the last one, which is kept. Each further manifest can only save some of them, so it reads
+on, oldest first, only while any would be deleted.
 
 Before it deletes, it has therefore read every manifest. No shortcut is safe: an incremental backup builds on the latest
 one that was complete and readable when it began, which may lie before any number of full backups.
@@ -26,8 +27,13 @@ from txndb.sql.backup.archive import (
     Manifest,
     name_prefix,
 )
+from txndb.sql.backup.chains import listed_links
 
 _OWN_FILE: Final = re.compile(r"\d{6,}(-\d+)?\.data|\w+\.partial")
+
+
+def _is_of_schedule(backup: Manifest, newest: Manifest) -> bool:
+    return (backup.cluster, backup.schedule) == (newest.cluster, newest.schedule)
 
 
 def expired_backups(
@@ -46,11 +52,7 @@ def expired_backups(
     If that is None for unknown, all earlier backups remain.
     """
     by_name = {one.name: one for one in backups}
-    own = {
-        one.name: one.at
-        for one in backups
-        if (one.cluster, one.schedule) == (newest.cluster, newest.schedule)
-    }
+    own = {one.name: one.at for one in backups if _is_of_schedule(one, newest)}
     oldest_kept = max((at for at in own.values() if at <= min(cutoff, newest.at)), default=0)
     needed = [name for name in by_name if own.get(name, oldest_kept) >= oldest_kept]
     needed += in_use
@@ -76,20 +78,28 @@ class _Survey:
 
     async def find_expired(self, in_use: Sequence[str]) -> list[Manifest]:
         prefix = name_prefix(self._cutoff)
-        await self._read(sum(name[: len(prefix)] <= prefix for name in self._unread))
+        old_names = [name for name in self._unread if name[: len(prefix)] <= prefix]
+        await self._read(old_names[-1:])
+        kept = self._chain_that_is_kept()
+        await self._read([name for name in old_names[:-1] if name not in kept])
         count = MANIFESTS_AT_ONCE
         while True:
             expired = expired_backups(self._backups, self._unreadable, self._newest, self._cutoff, in_use)
             if not expired or not self._unread:
                 return expired
-            await self._read(count)
+            await self._read(self._unread[:count])
             count *= 2
 
-    async def _read(self, count: int) -> None:
-        """Read the oldest `count` of the manifests that are still unread."""
+    def _chain_that_is_kept(self) -> set[str]:
+        """Return the chain of the manifest that was read last, if that is the schedule's last before the cutoff."""
+        for last in self._backups[-1:]:
+            if _is_of_schedule(last, self._newest) and last.at <= self._cutoff:
+                return set(listed_links(self._archive, last) or ())
+        return set()
+
+    async def _read(self, names: list[str]) -> None:
         archive = self._archive
-        names = self._unread[:count]
-        self._unread = self._unread[count:]
+        self._unread = sorted(set(self._unread).difference(names))
         for name in names:  # The planning of this run's backup may have recorded a fault of its base.
             archive.faults.pop(name, None)
         # A backup that another cluster has encrypted cannot build on one of this cluster.

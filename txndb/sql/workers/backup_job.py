@@ -12,6 +12,7 @@ from contextlib import closing, suppress
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from txndb.encoding.locations import IndexLocation
 from txndb.errors import DiskFullError, SnapshotTooOldError, SqlError, TxndbError, best_effort, sql_error
@@ -21,6 +22,8 @@ from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
 from txndb.releases.versions import Since
 from txndb.sql.backup.archive import STARTED, Archive, BackupWriter, Manifest, name_prefix
 from txndb.sql.backup.backup import BackupCheckpoint, BackupCopy, copied_tables
+from txndb.sql.backup.chains import Chain, require_bases, usable_chain
+from txndb.sql.backup.history import history_at, store_mark, was_recovered_since, why_not_continued
 from txndb.sql.backup.memory import BackupMemory
 from txndb.sql.backup.protected_timestamps import (
     ProtectedTimestamp,
@@ -34,7 +37,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import load_catalog, read_version
 from txndb.sql.jobs.claims import Claim
 from txndb.sql.jobs.records import DETAILS_SLOT, JobRecord, JobType, read_active_details, state_key
-from txndb.sql.jobs.schedules import read_schedule
+from txndb.sql.jobs.schedules import Schedule, read_schedule
 from txndb.sql.session.blocks.block import reading
 from txndb.sql.session.session import Session
 from txndb.sql.session.shared.services import SqlServices
@@ -49,6 +52,7 @@ from txndb.sql.workers.job_runner import (
 from txndb.txn.api import Txn
 
 _TAKE_FULL: Final = "Take a full backup: BACKUP … INTO without LATEST IN."
+_MARK_BYTES: Final = 16
 
 
 class BackupPlan(msgspec.Struct):
@@ -90,23 +94,37 @@ async def check_encryption(services: SqlServices, details: BackupDetails) -> Non
 
 
 async def latest_backup(services: SqlServices, archive: Archive, details: BackupDetails) -> Manifest | None:
-    """Return the latest backup that is intact, after checking that this cluster may write the next one."""
-    names = await (archive.require_names() if details.is_incremental else archive.names())
-    cluster = services.admin.cluster_name
-    address = archive.location.address
-    async for last in archive.intact(names[::-1]):
-        if last.cluster != cluster and (details.is_incremental or not details.allow_other_cluster):
-            raise sql_error(
-                SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
-                f"the latest backup in {address} was taken by cluster {last.cluster}, but this is cluster {cluster}",
-                hint="A new backup would be restored in its place. Choose another location, or take a full backup "
-                "WITH allow_other_cluster (txndb backup create --allow-other-cluster).",
-            )
-        if not details.is_incremental or await archive.is_restorable(last):
-            return last
-    if details.is_incremental:
-        raise sql_error(SqlState.IO_ERROR, f"no backup in {address} is intact", hint=_TAKE_FULL)
+    """Return the latest backup that is intact, after checking that this cluster may write a full one after it."""
+    async for last in archive.intact((await archive.names())[::-1]):
+        if not details.allow_other_cluster:
+            _check_same_cluster(services, archive, last)
+        return last
     return None
+
+
+async def _chain_to_continue(services: SqlServices, archive: Archive) -> Chain:
+    """Return the latest chain that is intact, after checking that this cluster may add a backup to it."""
+    names = await archive.require_names()
+    async for last in archive.intact(name for name in reversed(names) if name not in archive.faults):
+        _check_same_cluster(services, archive, last)
+        if (chain := await usable_chain(archive, last)) is None:
+            continue
+        if reason := await why_not_continued(services.kv, last):
+            message = f'backup "{last.name}" may hold commits that the cluster lacks, because {reason}'
+            raise sql_error(SqlState.SNAPSHOT_TOO_OLD, message, hint=_TAKE_FULL)
+        return chain
+    raise sql_error(SqlState.IO_ERROR, f"no backup in {archive.location.address} is intact", hint=_TAKE_FULL)
+
+
+def _check_same_cluster(services: SqlServices, archive: Archive, last: Manifest) -> None:
+    address = archive.location.address
+    if last.cluster != (cluster := services.admin.cluster_name):
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            f"the latest backup in {address} was taken by cluster {last.cluster}, but this is cluster {cluster}",
+            hint="A new backup would be restored in its place. Choose another location, or take a full backup "
+            "WITH allow_other_cluster (txndb backup create --allow-other-cluster).",
+        )
 
 
 def check_same_target(archive: Archive, last: Manifest | None, target: TargetNames) -> None:
@@ -151,12 +169,19 @@ async def _make_plan(
     services: SqlServices,
     archive: Archive,
     details: BackupDetails,
-    last: Manifest | None,
+    previous: Chain | Manifest | None,
     read_ts: Timestamp | None = None,
 ) -> BackupPlan:
+    """Plan an incremental backup if `previous` is a chain, and otherwise a full one that follows that backup."""
     kv = services.kv
-    base = last if details.is_incremental else None
+    chain = previous if isinstance(previous, Chain) else None
+    base = chain.last if chain else None
+    last = previous.last if isinstance(previous, Chain) else previous
+    await store_mark(kv, services.random_bytes(_MARK_BYTES))
     at, catalog = await (_present(services, base) if read_ts is None else _past(services, read_ts, last))
+    history = await history_at(kv, at)
+    if base is not None:  # A recovery since the base was chosen must fail this backup.
+        history = replace(history, recovered_us=base.history.recovered_us)
     earlier_target = base.target if base else None
     if base is not None:
         with suppress(SnapshotTooOldError):  # copying the catalog fails too, and explains why
@@ -172,6 +197,8 @@ async def _make_plan(
         encryption=details.key.derivation if details.key else None,
         time_offset_us=kv.clock.time.offset_us,
         time_offset_changed_us=kv.clock.time.offset_changed_us,
+        history=history,
+        earlier=chain.summary if chain else None,
     )
     check_same_target(archive, last, details.target)
     if last is not None and last.cluster != backup.cluster and last.name > backup.name:
@@ -201,9 +228,12 @@ async def start_backup(
     """Take a backup, as of `read_ts` or else now, and return its manifest. If it is detached, return its job's id."""
     services = session.services
     await check_encryption(services, details)
-    plan = details.plan = await _make_plan(
-        services, archive, details, await latest_backup(services, archive, details), read_ts
-    )
+    previous: Chain | Manifest | None
+    if details.is_incremental:
+        previous = await _chain_to_continue(services, archive)
+    else:
+        previous = await latest_backup(services, archive, details)
+    plan = details.plan = await _make_plan(services, archive, details, previous, read_ts)
     backup = plan.manifest
     is_stored = False
 
@@ -278,18 +308,12 @@ async def _plan_scheduled(
     if services.kv.version_in_use >= Since.UNENCRYPTED_BACKUPS:
         await check_encryption(services, details)
     schedule = await read_schedule(services.kv.snapshot(), claim.record.schedule_id)
-    time = services.kv.clock.time
-    now_us = time.now_us()
-    may_be_incremental = details.is_incremental
-    details.is_incremental = False
     last = await latest_backup(services, archive, details)
-    if may_be_incremental and schedule and last and await archive.is_restorable(last):
-        full_us, last_us = (physical_us(Timestamp(one.at)) for one in ((await archive.chain(last))[0], last))
-        limits = services.kv.limits
-        is_protected = last_us > now_us - max(limits.backup_hold_us, limits.versions_us)
-        needs_full = schedule.needs_full(full_us - time.offset_us, now_us - time.offset_us)
-        details.is_incremental = is_protected and not needs_full
-    plan = details.plan = await _make_plan(services, archive, details, last)
+    chain = None
+    if details.is_incremental and schedule and last:
+        chain = await _chain_of_schedule(services, archive, schedule, last)
+    details.is_incremental = chain is not None
+    plan = details.plan = await _make_plan(services, archive, details, chain or last)
     plan.manifest.schedule = claim.record.schedule_id
 
     def store(txn: Txn, record: JobRecord) -> None:
@@ -300,6 +324,23 @@ async def _plan_scheduled(
 
     await archive.location.write(plan.manifest.name + STARTED, plan.manifest.started_text)
     await claim.update(store)
+
+
+async def _chain_of_schedule(
+    services: SqlServices, archive: Archive, schedule: Schedule, last: Manifest
+) -> Chain | None:
+    """Return the chain that ends with `last`, or None if the schedule's next backup must be a full one."""
+    time = services.kv.clock.time
+    now_us = time.now_us()
+    limits = services.kv.limits
+    if physical_us(Timestamp(last.at)) <= now_us - max(limits.backup_hold_us, limits.versions_us):
+        return None
+    if last.cluster != services.admin.cluster_name or await why_not_continued(services.kv, last):
+        return None
+    if (chain := await usable_chain(archive, last)) is None:
+        return None
+    full_us = physical_us(Timestamp(chain.full.at))
+    return None if schedule.needs_full(full_us - time.offset_us, now_us - time.offset_us) else chain
 
 
 class _BackupUse(msgspec.Struct):
@@ -355,7 +396,7 @@ class _BackupRun:
         try:
             saved = await claim.read_checkpoints(BackupCheckpoint) if claim else []
             await self._copy(writer, saved)
-            await self._archive.chain(backup)  # its base may have been deleted meanwhile
+            await self._check_still_valid()
             if claim is not None and not self._no_hold:  # the job's own protected timestamp ends with it
                 await self._unless_disk_full(self._protected_timestamps.add(protected))
             await writer.write_manifest()
@@ -383,6 +424,16 @@ class _BackupRun:
                 raise sql_error(error.code, error.message) from None
             message = "row versions since the latest backup were collected: an incremental backup would miss deletions"
             raise sql_error(error.code, message, hint=_TAKE_FULL) from None
+
+    async def _check_still_valid(self) -> None:
+        """Raise an error if the backup has lost its base or its history while it was copied or paused."""
+        backup = self._plan.manifest
+        await require_bases(self._archive, backup)
+        if await was_recovered_since(self._session.services.kv, backup):
+            message = (
+                "a forced recovery has happened since the backup began, so its data may not be consistent"
+            )
+            raise sql_error(SqlState.SNAPSHOT_TOO_OLD, message, hint=_TAKE_FULL)
 
     async def _save(self, checkpoint: BackupCheckpoint, number: int) -> None:
         if self._claim is not None and self._saves_checkpoints:

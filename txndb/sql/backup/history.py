@@ -1,0 +1,75 @@
+"""Tells whether a backup shows a state that this cluster has passed through (rule J18).
+
+An incremental backup has only the changes since its base. If the base holds commits that the cluster has lost, the two
+restore a state that never existed. A cluster loses commits in two ways, and each has a row that shows it:
+
+- A forced recovery stores its time, before the recovered ranges give their versions to any backup.
+- Data directories go back to copies of themselves, or such copies run as a second cluster. So each backup first stores
+  a random mark, which a copy from before that moment does not have.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from txndb.encoding.keys import CLUSTER
+from txndb.errors import DiskFullError, SnapshotTooOldError
+from txndb.primitives.ids import Timestamp
+from txndb.sql.backup.archive import History, Manifest
+from txndb.txn.api import KV, Lock, Txn
+from txndb.txn.run import run
+
+_RECOVERY_KEY: Final = CLUSTER + b"history\0recovery"
+_MARK_KEY: Final = CLUSTER + b"history\0mark"
+
+
+def _time_in(row: bytes | None) -> int:
+    return int.from_bytes(row or b"", "big")
+
+
+async def record_recovery(txn: Txn, now_us: int) -> None:
+    """Begin a new history, because a range was recovered by force."""
+    (row,) = await txn.get([_RECOVERY_KEY], Lock.EXCLUSIVE)
+    txn.put(_RECOVERY_KEY, max(now_us, _time_in(row) + 1).to_bytes(8, "big"))
+
+
+async def store_mark(kv: KV, mark: bytes) -> None:
+    """Store a new mark. With a full disk, the backup makes do with the previous one."""
+
+    async def write(txn: Txn) -> None:
+        txn.put(_MARK_KEY, mark)
+        await txn.commit()
+
+    with suppress(DiskFullError):
+        await run(kv, write)
+
+
+async def _recovered_us(kv: KV) -> int:
+    (row,) = await kv.snapshot().get([_RECOVERY_KEY])
+    return _time_in(row)
+
+
+async def _mark_at(kv: KV, at: int) -> bytes:
+    (row,) = await kv.snapshot(Timestamp(at)).get([_MARK_KEY])
+    return row or b""
+
+
+async def history_at(kv: KV, at: Timestamp) -> History:
+    """Return the history of a backup that begins now, and shows the state at `at`."""
+    return History(await _recovered_us(kv), await _mark_at(kv, at))
+
+
+async def was_recovered_since(kv: KV, backup: Manifest) -> bool:
+    """Return whether a forced recovery has happened since a backup began."""
+    return await _recovered_us(kv) != backup.history.recovered_us
+
+
+async def why_not_continued(kv: KV, base: Manifest) -> str:
+    """Return why the cluster's history may not lead through a backup, or "" if it does."""
+    if await was_recovered_since(kv, base):
+        return "a forced recovery has happened since"
+    with suppress(SnapshotTooOldError):  # The changes since then cannot be copied either.
+        if base.history.mark and await _mark_at(kv, base.at) != base.history.mark:
+            return "the data directories were replaced by older copies, or a copy of them took that backup"
+    return ""
