@@ -138,6 +138,18 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A backup, a restore or an index build failed on {{ $labels.instance }}; SHOW JOBS says why"
+      - alert: TxndbCronRunFailed
+        expr: sum without (instance, node) (increase(txndb_cron_runs_failed_total[15m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A run of a pg_cron job failed; cron.job_run_details says why"
+      - alert: TxndbCronJobOverdue
+        # A job waits for the end of its previous run. Raise the limit if runs may last longer than that.
+        expr: max without (instance, node) (txndb_cron_overdue_seconds) > 900
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A pg_cron job is over 15 minutes late; look for a run that does not end in SHOW JOBS"
       - alert: TxndbBackupOld
         expr: txndb_backup_age_seconds > 26 * 3600
         for: 15m

@@ -1,10 +1,15 @@
 """The functions, tables and privileges of pg_cron, and what becomes of them in copies of their database."""
 
+from importlib.resources import files
+
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.pg_cron import AS_ALICE, cluster_with_cron, next_outcome, rows_when_any, sqlstate_of
 from txndb.sql.backup.cron_jobs import ACTIVATE
+from txndb.sql.ddl.objects import extension_scripts
+from txndb.sql.parse import parse
+from txndb.testing.world import SimulatedCluster
 
 LOGGING_JOB = "SELECT cron.schedule('j', '2 seconds', 'INSERT INTO log VALUES (current_user)')"
 
@@ -184,3 +189,41 @@ def test_session_of_a_renamed_role_does_not_act_for_the_new_holder_of_its_name()
     world.at(1, "ALTER ROLE alice RENAME TO bob", "CREATE ROLE alice LOGIN SUPERUSER")
     world.execute(connection, LOGGING_JOB)
     assert world.at(1, "SELECT username FROM cron.job") == [("bob",)]
+
+
+def test_scheduling_a_name_again_leaves_a_paused_job_paused():
+    world = cluster_with_cron()
+    in_database = "SELECT cron.schedule_in_database('j', '@daily', 'SELECT 1', 'defaultdb')"
+    world.at(1, in_database, "SELECT cron.alter_job(1, active := false)", in_database, LOGGING_JOB)
+    assert world.at(1, "SELECT active, schedule, next_run FROM cron.job NATURAL JOIN cron.job_schedule") == [
+        (False, "2 seconds", None)
+    ]
+
+
+def test_rows_of_a_dump_are_stored_with_a_warning_if_their_jobs_cannot_run():
+    with SimulatedCluster(nodes=1) as world, world.connect(autocommit=True) as connection:
+        connection.execute("CREATE EXTENSION pg_cron")
+        connection.execute(
+            """INSERT INTO cron.job (schedule, nodename, command) VALUES ('@daily', '/tmp', ''),
+            ('@reboot', '', ''), ('0 22-2 * * *', '', ''), ('* * * * * *', '', ''), ('@daily', 'other', '')"""
+        )
+        assert sum("will not run" in str(notice) for notice in connection.notices) == 4
+        planned = "SELECT jobid FROM cron.job_schedule WHERE next_run IS NOT NULL ORDER BY 1"
+        connection.execute("UPDATE cron.job SET active = false; UPDATE cron.job SET active = true")
+        assert connection.execute(planned).fetchall() == [(1,)]
+        connection.execute("UPDATE cron.job SET schedule = '@daily', nodename = 'localhost'")
+        assert len(connection.execute(planned).fetchall()) == 5
+
+
+def test_installation_of_an_earlier_release_gets_the_present_functions(monkeypatch):
+    script = files("txndb.sql.ddl.objects").joinpath("pg_cron.sql").read_text("utf-8")
+    reactivating = script.replace("username = role_name\n", "username = role_name, active = is_active\n")
+    assert reactivating != script
+    with monkeypatch.context() as earlier:
+        earlier.setattr(extension_scripts, "read_script", lambda: parse(reactivating))
+        world = cluster_with_cron()
+    rows_when_any(world, "SELECT FROM pg_proc WHERE proname = 'store_job' AND prosrc !~ 'active = is_active'")
+    in_database = "SELECT cron.schedule_in_database('j', '@daily', 'SELECT 1', 'defaultdb')"
+    world.at(1, in_database, "SELECT cron.alter_job(1, active := false)", in_database)
+    assert world.at(1, "SELECT active FROM cron.job") == [(False,)]
+    assert sqlstate_of(world, AS_ALICE, "SELECT cron.alter_job(1, active := true)") == "42501"

@@ -227,3 +227,17 @@ def test_runs_that_end_during_a_poll_make_room_at_once(monkeypatch):
     query = """SELECT max(start_time) - min(start_time) < '3 seconds' FROM cron.job_run_details
         HAVING count(*) = 80"""
     assert rows_when_any(world, query) == [(True,)]
+
+
+def test_failed_and_overdue_runs_reach_the_metrics():
+    world = cluster_with_cron()
+    world.at(1, "SELECT cron.schedule('j', '2 seconds', 'DO $$ BEGIN PERFORM 1 / 0; END $$')")
+    status, message = next_outcome(world)
+    assert status == "failed" and "CONTEXT:  " in message and "line 1 at PERFORM" in message
+    assert world.node(1).metrics()["txndb_cron_runs_failed_total"] == 1
+    world.at(1, "SELECT cron.schedule('j', '2 seconds', 'SELECT pg_sleep(30)')")
+    world.wait(20)
+    assert 15 < world.node(1).metrics()["txndb_cron_overdue_seconds"] < 20
+    world.at(1, "SELECT cron.unschedule('j')")
+    world.wait(2)
+    assert world.node(1).metrics()["txndb_cron_overdue_seconds"] == 0

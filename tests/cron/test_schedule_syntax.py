@@ -1,6 +1,7 @@
 """The schedules of pg_cron."""
 
 from datetime import UTC, datetime
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -44,3 +45,21 @@ def test_invalid_schedule_is_refused():
         with pytest.raises(TxndbError) as raised:
             next_job_time(schedule, FRIDAY_US)
         assert raised.value.code == "22023", schedule
+
+
+@pytest.mark.parametrize(
+    ("schedule", "start", "expected"),
+    [
+        ("30 2 * * *", "2024-03-10 00:00", ["2024-03-10 07:00", "2024-03-11 06:30"]),
+        ("30 1 * * *", "2024-11-03 00:00", ["2024-11-03 05:30", "2024-11-04 06:30"]),
+        ("30 1 * * *", "2024-11-03 06:10", ["2024-11-04 06:30"]),
+        ("30 * * * *", "2024-11-03 05:00", ["2024-11-03 05:30", "2024-11-03 06:30", "2024-11-03 07:30"]),
+        ("30 * * * *", "2024-03-10 06:00", ["2024-03-10 06:30", "2024-03-10 07:30"]),
+    ],
+    ids=["skipped", "repeated", "within the repeated hour", "hourly in autumn", "hourly in spring"],
+)
+def test_change_of_the_clocks_neither_drops_nor_repeats_a_run(schedule, start, expected):
+    time_us = microseconds(start)
+    for in_utc in expected:
+        time_us = next_job_time(schedule, time_us, ZoneInfo("America/New_York"))
+        assert time_us == microseconds(in_utc)

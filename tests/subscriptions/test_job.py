@@ -309,3 +309,19 @@ def test_z5_first_copy_outlasts_the_history(has_trigger, monkeypatch):
         pair.until("state = 'streaming'", step_s=1)
         pair.assert_same("t")
         assert pair.sub("SELECT sync_error_count FROM pg_stat_subscription_stats") == [(0,)]
+
+
+@pytest.mark.parametrize("published", ["ALL TABLES", "TABLES IN SCHEMA public, cron"])
+def test_jobs_of_pg_cron_run_only_on_the_publisher(pair, published):
+    pair.pub("CREATE EXTENSION pg_cron")
+    pair.sub("CREATE DATABASE standby TEMPLATE postgres", "defaultdb")
+    pair.pub(f"DROP PUBLICATION p; CREATE PUBLICATION p FOR {published}")
+    pair.sub(CREATE, "standby")
+    pair.pub("SELECT cron.schedule('j', '1 second', 'INSERT INTO t DEFAULT VALUES')")
+    pair.world.wait(5)
+    pair.pub("SELECT cron.alter_job(1, active := false)")
+    pair.world.wait(3)
+    assert pair.sub("TABLE t ORDER BY k", "standby") == pair.pub("TABLE t ORDER BY k") != []
+    assert pair.sub("TABLE cron.job", "standby") == []
+    listed = pair.pub("SELECT count(*) FROM pg_publication_tables WHERE schemaname = 'cron'")
+    assert listed == [(0 if published == "ALL TABLES" else 3,)]

@@ -31,3 +31,5 @@ class Since:
     """Nodes say whether their stores are encrypted, and keep the option `unencrypted` of a schedule."""
     ONE_CATALOG: Final = 23
     """A stored definition may read the former columns of the catalog, and its functions whose columns have changed."""
+    CRON_BACKLOG: Final = 23
+    """A run of pg_cron may start although cron.job_schedule cannot be written, because all nodes read the backlog."""

@@ -262,7 +262,7 @@ def parse_settings(texts: Sequence[str]) -> dict[str, str]:
         if not equals:
             raise ConfigError(f"--set {text}: expected PARAMETER=VALUE")
         try:
-            found[name.strip().lower()] = settings.check(name.strip(), value.strip())
+            found[name.strip().lower()] = settings.check_for_node(name.strip(), value.strip())
         except SqlError as e:
             raise ConfigError(f"--set {text}: {e.message}") from None
     return found

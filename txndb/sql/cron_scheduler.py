@@ -3,6 +3,8 @@
 A poll reads the first entries of an index on the jobs' next times, so its cost does not depend on the number of jobs.
 A node polls when the earliest job is due, when cron.job has changed, and when a run of its own has ended. It also polls
 as often as an idle adopter, in case a notification was lost. Nodes race for a due job, and a transaction decides.
+
+A poll reads a snapshot, so it waits for no lock. If it finds a backlog, another task writes that to the tables.
 """
 
 from __future__ import annotations
@@ -12,12 +14,14 @@ import traceback
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from operator import itemgetter
 from typing import Final
 
 from txndb.encoding.keys import prefix_end
 from txndb.errors import TxndbError, best_effort, ignoring_expected_errors, log_if_internal
 from txndb.sql.catalog.store import CRON_INSTALLATIONS, descriptor_key, id_in_key
 from txndb.sql.jobs.claims import Claim, ClaimLostError
+from txndb.sql.jobs.cron_backlog import Backlog
 from txndb.sql.jobs.cron_runs import CHANNEL, CronRun, RunFence, read_running
 from txndb.sql.jobs.records import id_key
 from txndb.sql.session.notifications import Notification
@@ -25,11 +29,14 @@ from txndb.sql.session.session import Session
 from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.startup import open_maintenance_session, open_session
 from txndb.sql.workers import cron_job
+from txndb.sql.workers.cron_catch_up import CatchUp
 from txndb.sql.workers.cron_tables import (
+    APPLICATION_NAME,
     INTERRUPTED,
     PRUNED_EVERY_RUNS,
+    RUNS_KEPT_PER_JOB,
+    CronJob,
     CronTables,
-    DueJob,
     JobSummary,
     Outcome,
     with_tables,
@@ -41,6 +48,7 @@ from txndb.txn.run import run as run_transaction
 RUNNING_MAX: Final = 32
 """The most runs that one node executes at a time for one installation."""
 _STARTED_PER_POLL: Final = 8
+_FORGOTTEN_PER_POLL: Final = 1000
 
 
 @asynccontextmanager
@@ -103,6 +111,11 @@ class CronScheduler:
         self._idle_poll_us = services.kv.limits.job_claim_us * 3
         self._next_poll_us = 0
         self._next_clock_check_us = 0
+        self._has_checked_zone = False
+        """Whether all next times were found to agree with `cron.timezone`, which a restart may have changed."""
+        self._launches_jobs = services.settings.get("cron.launch_active_jobs") != "off"
+        self._backlog = Backlog(extension_id)
+        self._is_writing_backlog = False
         self._is_polling = False
         self._has_run_ended = False
         """Whether a run of this node has ended since the latest poll began."""
@@ -112,6 +125,7 @@ class CronScheduler:
 
     def close(self) -> None:
         self._services.notifications.end(self._database_id, CHANNEL, self)
+        self._services.jobs.cron_due_us.pop(self._extension_id, None)
 
     def take(self, notification: Notification) -> None:
         """Note that cron.job has changed."""
@@ -132,9 +146,9 @@ class CronScheduler:
     async def _poll(self) -> None:
         try:
             async with _scheduler_session(self._services, self._database_id) as session:
-                if await with_tables(session, self._start_due_jobs, read_only=True):
+                with best_effort():
                     await self._correct_next_times(session)
-                else:
+                if not await with_tables(session, self._start_due_jobs, read_only=True):
                     await run_transaction(self._services.kv, self._forget_if_dropped)
         except TxndbError as error:
             log_if_internal(error)
@@ -148,9 +162,23 @@ class CronScheduler:
         """Start some of the jobs that are due, and plan the next poll. Return whether the extension exists."""
         if not await tables.is_installed(self._extension_id):
             return False
+        has_backlog = not await self._backlog.is_empty(tables.block.view)
+        if has_backlog:
+            self._poll_within(self._busy_poll_us)
+            if not self._is_writing_backlog:
+                self._is_writing_backlog = True
+                self._services.host.spawn(self._write_backlog(), "pg_cron backlog")
+        if not self._launches_jobs:
+            return True
         running = await read_running(tables.block.view, self._database_id)
         room = min(_STARTED_PER_POLL, RUNNING_MAX - len(self._tasks))
-        for job_id, due_us in await tables.earliest(len(running | self._tasks.keys()) + room + 1):
+        count = len(running | self._tasks.keys()) + room + 1
+        earliest = await (
+            self._earliest_after_backlog(tables, count) if has_backlog else tables.earliest(count)
+        )
+        self._services.jobs.cron_due_us.pop(self._extension_id, None)
+        for job_id, due_us in earliest:
+            self._services.jobs.cron_due_us.setdefault(self._extension_id, due_us)
             delay_us = due_us - self._services.wall_us()
             self._poll_within(delay_us)
             if delay_us > 0:
@@ -164,18 +192,37 @@ class CronScheduler:
                 )
         return True
 
+    async def _earliest_after_backlog(self, tables: CronTables, count: int) -> list[tuple[int, int]]:
+        """Return what `CronTables.earliest` would if the backlog were written."""
+        starts = await self._backlog.read_starts(tables.block.view)
+        times = dict(await tables.earliest(count + len(starts)))
+        for job_id in sorted(times.keys() & starts.keys()):
+            del times[job_id]
+            job = await tables.read_job(job_id)
+            if job is not None and (due_us := tables.after_start(job, starts[job_id]).due_us) is not None:
+                times[job_id] = due_us
+        return sorted(times.items(), key=itemgetter(1, 0))[:count]
+
+    async def _write_backlog(self) -> None:
+        try:
+            with best_effort():  # The next poll tries again.
+                async with _scheduler_session(self._services, self._database_id) as session:
+                    await CatchUp(session, self._extension_id).write_backlog()
+        finally:
+            self._is_writing_backlog = False
+
     async def _correct_next_times(self, session: Session) -> None:
         if self._monotonic_us() < self._next_clock_check_us:
             return
+        catch_up = CatchUp(session, self._extension_id)
+        self._has_checked_zone |= await catch_up.correct_next_times(checks_zone=not self._has_checked_zone)
         self._next_clock_check_us = self._monotonic_us() + self._idle_poll_us
-        wall_us = self._services.wall_us
-        if await with_tables(session, lambda tables: tables.planned_by_fast_clock(wall_us()), read_only=True):
-            await with_tables(session, lambda tables: tables.plan_again(wall_us()))
-            self._poll_within(0)
 
     async def _forget_if_dropped(self, txn: Txn) -> None:
         if await txn.get([descriptor_key(self._extension_id)]) == [None]:
-            txn.delete(id_key(CRON_INSTALLATIONS, self._extension_id))
+            self._services.jobs.cron_due_us.pop(self._extension_id, None)
+            if await self._backlog.clear(txn, _FORGOTTEN_PER_POLL):
+                txn.delete(id_key(CRON_INSTALLATIONS, self._extension_id))
             await txn.commit()
         else:  # This node's catalog is older than the extension.
             self._poll_within(self._busy_poll_us)
@@ -201,11 +248,16 @@ class CronScheduler:
         """Run a job unless another node is first. Return whether this node has run it."""
         process_id = self._services.new_process_id()
         async with _scheduler_session(self._services, self._database_id) as session:
-            started = await cron_job.start_run(session, self._extension_id, job_id, process_id)
+            started = await cron_job.RunStarter(session, self._extension_id, job_id, process_id).start()
             database = session.context.info.database
         if started is None:
             return False
-        job, run, claim = started
+        job, run, claim, begins_backlog = started
+        if begins_backlog:
+            self._services.statements.log(
+                f"run {run.run_id} of cron job {job.id} will appear in cron.job_run_details later, "
+                "because a transaction has locked the tables of pg_cron"
+            )
         async with claim.renewing():
             try:
                 cron_job.check_not_copied(job, database)
@@ -222,8 +274,8 @@ class CronScheduler:
                 await self._prune(run)
         return True
 
-    async def _execute(self, job: DueJob, process_id: int, fence: RunFence) -> Outcome:
-        options = {"application_name": cron_job.APPLICATION_NAME}
+    async def _execute(self, job: CronJob, process_id: int, fence: RunFence) -> Outcome:
+        options = {"application_name": APPLICATION_NAME}
         session = await open_session(self._services, job.username, job.database, options)
         try:
             session.process_id = process_id
@@ -248,5 +300,10 @@ class CronScheduler:
             if await tables.is_installed(run.extension_id):
                 await tables.prune(run.cron_job_id, run.run_id)
 
+        async def prune_backlog(txn: Txn) -> None:
+            await self._backlog.prune_runs(txn, run.cron_job_id, RUNS_KEPT_PER_JOB)
+            await txn.commit()
+
+        await run_transaction(self._services.kv, prune_backlog)
         async with _scheduler_session(self._services, self._database_id) as session:
-            await with_tables(session, prune)
+            await with_tables(session, prune, gives_way=True)

@@ -40,6 +40,7 @@ from txndb.sql.session.temporary import orphaned_schemas, schemas_of_removed_nod
 from txndb.sql.session.tenants import assign_tenant
 from txndb.sql.types.context import Semantics
 from txndb.sql.types.postgres_versions import NEWEST_VERSIONS, POSTGRES_18
+from txndb.sql.types.zones import session_zone
 
 
 async def open_session(
@@ -202,6 +203,7 @@ def _new_session(
     routines: RoutineRuntime = Routines(session)
     session.env.routines = routines
     session.env.current_row_key = session.queries.current_row_key
+    session.env.cron_zone = session_zone(context.settings.get("cron.timezone"))
     session.env.calling_role_id = context.identity.calling_role_id
     session.env.check_index = lambda index_id: inspect.check_index(context, index_id)
     return session

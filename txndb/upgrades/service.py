@@ -11,7 +11,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.session.shared.services import SqlServices
-from txndb.upgrades import correction_job, texts
+from txndb.upgrades import correction_job, cron_functions, texts
 from txndb.upgrades.colliding_oids import OidRepair
 from txndb.upgrades.maintenance import change_catalog
 from txndb.upgrades.named_constants import follow_renames
@@ -40,6 +40,7 @@ class Upgrades:
         self._findings = Findings([], [])
         self._troubles: dict[str, str] = {}
         self._last_round_us = -REFRESH_US
+        self._has_old_cron_functions = False
         self._is_running = False
         services.may_keep_old_results = self._may_keep_old_results
 
@@ -67,7 +68,7 @@ class Upgrades:
     def on_time(self) -> None:
         """Start a round if one is due. The node calls this about once a second."""
         has_news = self._newest.version > self._survey.catalog.version
-        is_unfinished = any(self._findings) or texts.are_left(self._newest)
+        is_unfinished = any(self._findings) or texts.are_left(self._newest) or self._has_old_cron_functions
         may_begin = (
             self._findings.correctable and self._may_correct() and not self._troubles.get("corrections")
         )
@@ -92,8 +93,11 @@ class Upgrades:
             self.on_catalog((await services.leases.acquire_at(services.kv.snapshot())).catalog)
         self._findings = await self._survey.advance(self._newest)
         self._troubles = self._describe_findings()
+        self._has_old_cron_functions = bool(cron_functions.renewed_functions(self._newest.tracking(None)))
         if not self._is_in_charge():
             return
+        if self._has_old_cron_functions:
+            await change_catalog(services, "upgrade", cron_functions.renew_functions)
         if texts.are_left(self._newest):
             await change_catalog(services, "upgrade", _convert_texts)
         if self._findings.correctable and self._may_correct():

@@ -15,6 +15,7 @@ import click
 from msgspec.structs import replace
 
 from txndb.shell.migrate.checkpoint import compare_databases
+from txndb.shell.migrate.cron_jobs import Handover, copy_cron_jobs, hand_over_cron_jobs
 from txndb.shell.migrate.database import APPLICATION_NAME
 from txndb.shell.migrate.display import counted, print_list, tracked
 from txndb.shell.migrate.errors import MigrationError, StatementError
@@ -64,9 +65,9 @@ def cut_over(
     )
     try:
         if state.phase is Phase.ENDING:  # The source may have been written since the interrupted attempt.
-            prepare_target()
+            cron_jobs = prepare_target()
         else:
-            _end_replication(migration, prepare_target, timeout_s)
+            cron_jobs = _end_replication(migration, prepare_target, timeout_s)
     except MigrationError as error:
         with suppress(MigrationError):  # The next run tries again, and the first error says more.
             if (way_back.state() or State()).phase is not Phase.REPLICATING:
@@ -79,14 +80,17 @@ def cut_over(
         migration.drop_subscription()
     except MigrationError as error:
         raise MigrationError(str(error), _ENDED) from None
+    hand_over_cron_jobs(migration.source, migration.target, cron_jobs, with_way_back=with_way_back)
     click.echo("The cutover is complete. Start the application on the target.")
 
 
-def _end_replication(migration: Migration, prepare_target: Callable[[], None], timeout_s: float) -> None:
+def _end_replication(
+    migration: Migration, prepare_target: Callable[[], Handover], timeout_s: float
+) -> Handover:
     with watching_for_writes(migration, timeout_s) as check_no_writes:
         try:
             wait_for_changes(migration, timeout_s)
-            prepare_target()
+            cron_jobs = prepare_target()
         except StatementError:
             raise
         except MigrationError:
@@ -94,6 +98,7 @@ def _end_replication(migration: Migration, prepare_target: Callable[[], None], t
             raise
         with migration.publication.dropping():
             check_no_writes()  # This comes after the waits for locks, which a writer may have held.
+    return cron_jobs
 
 
 def _after_failure(migration: Migration) -> str:
@@ -173,15 +178,17 @@ def _check_way_back(way_back: Migration) -> None:
 
 def _prepare_target(
     migration: Migration, accepted: Collection[str], *, with_way_back: bool, is_full: bool
-) -> None:
+) -> Handover:
     """Compare first, so that a repeated cutover never rewinds the sequences of a target that is already in use."""
     compare_databases(migration, accepted, is_full)
     _finish_schema(migration)
     _copy_sequences(migration)
     _refresh_materialized_views(migration)
     migration.way_back().remove()
+    cron_jobs = copy_cron_jobs(migration.source, migration.target)
     if with_way_back:
         _prepare_way_back(migration.way_back())
+    return cron_jobs
 
 
 def _prepare_way_back(way_back: Migration) -> None:

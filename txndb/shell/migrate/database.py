@@ -129,25 +129,30 @@ class Database:
         self.address = replace(self.address, password=password)
         return self._connect(_SETTINGS)
 
-    def _connect(self, settings: Mapping[str, str]) -> Connection:
+    def _connect(self, settings: Mapping[str, str], database: str | None = None) -> Connection:
         return connect(
             self._url,
             autocommit=True,
+            database=database,
             password=self.address.password,
             application_name=APPLICATION_NAME,
             options=settings,
         )
 
     @contextmanager
-    def _session(self, settings: dict[str, str]) -> Iterator[Database]:
+    def _session(self, settings: dict[str, str], database: str | None = None) -> Iterator[Database]:
         session = copy(self)
         with self.naming_errors():
-            session.connection = self._connect(settings | self._timeouts)
+            session.connection = self._connect(settings | self._timeouts, database)
         with closing(session):
             yield session
 
     def second_session(self) -> AbstractContextManager[Database]:
         return self._session(_SETTINGS)
+
+    def session_in(self, database: str) -> AbstractContextManager[Database]:
+        """Open a session in another database of the same server."""
+        return self._session(_SETTINGS, database)
 
     def default_session(self) -> AbstractContextManager[Database]:
         """Open a session with the database's own settings, such as its time zone, but without its timeouts."""

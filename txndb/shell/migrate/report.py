@@ -11,6 +11,7 @@ import click
 
 from txndb.shell.migrate.compatibility import version_changes
 from txndb.shell.migrate.computed import differently_computed, search_columns
+from txndb.shell.migrate.cron_jobs import print_cron_report
 from txndb.shell.migrate.database import Database
 from txndb.shell.migrate.display import counted, print_list
 from txndb.shell.migrate.errors import MigrationError
@@ -30,7 +31,9 @@ _MISSING_ROLE: Final = re.compile(r'role "(?!pg_)(.*)" does not exist')
 """The names that begin with pg_ are reserved, so the user could not create such a role."""
 _THIS_DATABASE: Final = "(SELECT oid FROM pg_database WHERE datname = current_database())"
 _REPLICA_TRIGGERS: Final = """SELECT tgname || ' on ' || tgrelid::regclass::text FROM pg_trigger
-    WHERE tgenabled IN ('A', 'R') ORDER BY 1"""
+    WHERE tgenabled IN ('A', 'R')
+        AND tgrelid NOT IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e')
+    ORDER BY 1"""
 _NOT_DUMPED: Final = {
     "{} large objects": "SELECT count(*) FROM pg_largeobject_metadata HAVING count(*) > 0",
     "the publication {}": "SELECT pubname FROM pg_publication",
@@ -94,6 +97,7 @@ def check(migration: Migration) -> Report:
     print_list("This will not carry over:", losses)
     for heading, lines in warnings.items():
         print_list(heading, lines)
+    print_cron_report(source, target)
     print_stopping_truncations(truncations)
     print_identity_changes(source, tables)
     check_may_publish(source, target, tables)

@@ -2,6 +2,7 @@
 
 A publication includes a table if it is FOR ALL TABLES, or names the table or its schema. It includes a partition also
 if it includes an ancestor. The children of an inheritance parent are named individually when the parent is added.
+FOR ALL TABLES leaves out the tables of pg_cron.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.inheritance import ancestors_of
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.functions.extensions import CRON
 
 
 def may_be_member(catalog: Catalog, table: TableDesc) -> bool:
@@ -29,6 +31,12 @@ def may_be_member(catalog: Catalog, table: TableDesc) -> bool:
 def is_publishable(catalog: Catalog, table: TableDesc) -> bool:
     """Whether the table stores rows whose changes can be published."""
     return not table.strategy and may_be_member(catalog, table)
+
+
+def belongs_to_pg_cron(catalog: Catalog, table: TableDesc) -> bool:
+    """Whether a table is one of pg_cron's, whose jobs must not run on a subscriber too (rule J15)."""
+    extension = catalog.tracking(None).extension(table.database_id, CRON.name)
+    return extension is not None and table.id in extension.member_ids
 
 
 def replica_identity(table: TableDesc) -> str:
@@ -82,7 +90,9 @@ def publications_of(catalog: Catalog, table: TableDesc) -> list[PublicationDesc]
         for object_id in object_ids
         for publication in catalog.publications_naming(table.database_id, object_id)
     }
-    return list(by_id.values()) if by_id and is_publishable(catalog, table) else []
+    if not by_id or not is_publishable(catalog, table):
+        return []
+    return [publication for publication in by_id.values() if published_as(catalog, publication, table)]
 
 
 def use_publications(catalog: Catalog, table_id: int) -> None:
@@ -101,7 +111,7 @@ def published_as(catalog: Catalog, publication: PublicationDesc, table: TableDes
         return None
     for relative in reversed(lineage_of(catalog, table)):
         if (
-            publication.all_tables
+            (publication.all_tables and not belongs_to_pg_cron(catalog, relative))
             or publication.has_schema(relative.schema_id)
             or publication.member(relative.id)
         ):

@@ -13,10 +13,10 @@ from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.datetime.cron_expressions import LATEST_US, next_job_time
 
 
-def _next_run(schedule: str, after: int) -> int | None:
+def _next_run(ctx: EvalContext, schedule: str, after: int) -> int | None:
     if not 0 <= after + UNIX_EPOCH_US <= LATEST_US:
         raise sql_error(SqlState.DATETIME_FIELD_OVERFLOW, "timestamp out of range")
-    next_us = next_job_time(schedule, after + UNIX_EPOCH_US)
+    next_us = next_job_time(schedule, after + UNIX_EPOCH_US, ctx.cron_zone.as_tzinfo())
     return None if next_us is None else next_us - UNIX_EPOCH_US
 
 
@@ -30,6 +30,8 @@ def members() -> Iterator[Builtin]:
         (TEXT, TIMESTAMPTZ),
         TIMESTAMPTZ,
         _next_run,
+        needs="session",
+        volatility="s",
         always_yields=True,
     )
     yield Function(

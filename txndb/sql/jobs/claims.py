@@ -73,6 +73,9 @@ class JobRegistry:
         self.claims: dict[int, Claim] = {}
         """The claims that are being renewed, by job id."""
         self.failed_count = 0
+        self.failed_cron_run_count = 0
+        self.cron_due_us: dict[int, int] = {}
+        """When the earliest job of each installation of pg_cron is due, by the extension's id."""
         self.is_stopping = False
         """Whether the node is about to stop."""
         self.last_backup_us = math.nan
@@ -83,9 +86,12 @@ class JobRegistry:
 
     def metrics(self) -> dict[str, float]:
         age_us = self.wall_us() - self.last_backup_us
+        overdue_us = max([0, *(self.wall_us() - due_us for due_us in self.cron_due_us.values())])
         return {
             "txndb_jobs_running": len(self.claims),
             "txndb_jobs_failed_total": self.failed_count,
+            "txndb_cron_runs_failed_total": self.failed_cron_run_count,
+            "txndb_cron_overdue_seconds": overdue_us / 1e6,
             "txndb_backup_age_seconds": math.inf if age_us < -CLOCKS_APART_US else age_us / 1e6,
             **self.schedules.metrics(self.wall_us()),
         }

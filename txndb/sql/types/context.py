@@ -153,6 +153,8 @@ class EvalContext:
     """The session and transaction state that an expression can read. The executor sets the attributes."""
 
     zone: Zone = UTC
+    cron_zone: Zone = UTC
+    """The node's `cron.timezone`."""
     styles: Styles = USUAL_STYLES
     semantics: Semantics = field(default_factory=Semantics)
     on_semantics_change: Callable[[Semantics], None] = lambda semantics: None

@@ -65,6 +65,10 @@ class Zone:
         # it is the offset before the transition.
         return min(first, second)
 
+    def as_tzinfo(self) -> tzinfo:
+        """Return the zone for Python's `datetime`. Raise `ValueError` for an offset of a day or more."""
+        return self._info or timezone(timedelta(seconds=self.fixed or 0))
+
     def abbreviation_at(self, instant_us: int) -> str:
         """Return the zone's abbreviation at an instant, as to_char prints it for TZ."""
         if self._info is None:

@@ -7,7 +7,7 @@ a trigger on a user's table that the action of a foreign key changes.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from importlib.resources import files
 
 from msgspec.structs import replace
@@ -29,6 +29,10 @@ from txndb.sql.functions.extensions import CRON
 from txndb.sql.parse import ast, parse
 
 
+def read_script() -> Sequence[ast.Statement]:
+    return parse(files(__package__).joinpath(f"{CRON.name}.sql").read_text("utf-8"))
+
+
 async def create_members(
     c: DdlContext, run_statement: Callable[[DdlContext, ast.Statement], Awaitable[object]]
 ) -> None:
@@ -39,7 +43,7 @@ async def create_members(
     with info.backend.identity.acting_as(c.catalog, ROOT_ROLE_ID):
         c.info = replace(info, search_path=("pg_catalog",))
         try:
-            for node in parse(files(__package__).joinpath(f"{CRON.name}.sql").read_text("utf-8")):
+            for node in read_script():
                 await run_statement(c, node)
         except BaseException as error:
             if hasattr(error, "position"):

@@ -1,4 +1,5 @@
 -- The objects of the extension pg_cron. `extension_scripts.py` runs this as root, with pg_catalog as the search path.
+-- Existing installations get changes of the functions' bodies (`txndb.upgrades.cron_functions`), and no others.
 
 CREATE SCHEMA cron;
 
@@ -39,7 +40,7 @@ CREATE POLICY cron_job_run_details_policy ON cron.job_run_details USING (usernam
 -- It has no policy, so a grant on all tables of the schema does not open it.
 CREATE TABLE cron.job_schedule (
     jobid bigint PRIMARY KEY,
-    next_run timestamptz,          -- NULL if the job is inactive, or its schedule matches no date.
+    next_run timestamptz,          -- NULL if the job is inactive, cannot be run, or has no further date.
     planned_at timestamptz,        -- The clock's reading when next_run was chosen (rule T9).
     owner regrole,                 -- The role that had the job's user name when that was stored (rule J14).
     scheduled_in text NOT NULL,    -- This database's name when the job's database was stored (rule J15).
@@ -77,6 +78,10 @@ DECLARE
     caller text := cron.role_name(txndb_calling_role());
     checked_at timestamptz := clock_timestamp();
     due_at timestamptz;
+    local_names CONSTANT text[] := '{localhost, 127.0.0.1, ::1, "", /%}';
+    is_local boolean := NEW.nodename LIKE ANY (local_names);
+    was_local boolean := OLD.nodename LIKE ANY (local_names);
+    obstacle text;
 BEGIN
     IF TG_RELID <> 'cron.job'::regclass THEN
         RAISE trigger_protocol_violated USING MESSAGE = 'this function is only for the triggers on cron.job';
@@ -88,9 +93,7 @@ BEGIN
         RETURN NULL;
     ELSIF NEW.username <> caller AND NOT cron.is_superuser(caller) THEN
         RAISE insufficient_privilege USING MESSAGE = 'must be superuser to create or change a job of another role';
-    ELSIF NEW.nodename NOT IN ('localhost', '127.0.0.1', '::1', '') AND NEW.nodename NOT LIKE '/%'
-        OR NEW.nodeport <> OLD.nodeport
-    THEN
+    ELSIF NEW.nodename <> OLD.nodename AND NOT is_local OR NEW.nodeport <> OLD.nodeport THEN
         RAISE feature_not_supported USING MESSAGE = 'the server that runs a job cannot be chosen',
             HINT = 'Leave nodename and nodeport as they are. Any node of this cluster may run the job.';
     ELSIF NEW.jobid <> OLD.jobid THEN
@@ -98,8 +101,23 @@ BEGIN
             HINT = 'Unschedule the job, and schedule it again.';
     END IF;
 
-    due_at := txndb_cron_next_run(NEW.schedule, checked_at);
-    IF NOT NEW.active THEN
+    -- A row of a dump is stored even if its job cannot be run, because an error would lose all other rows.
+    BEGIN
+        due_at := txndb_cron_next_run(NEW.schedule, checked_at);
+    EXCEPTION WHEN invalid_parameter_value OR feature_not_supported THEN
+        IF NEW.schedule <> OLD.schedule THEN
+            RAISE;
+        END IF;
+        obstacle := SQLERRM;
+    END;
+    IF NOT is_local THEN
+        obstacle := format('it names the server "%s"', NEW.nodename);
+    END IF;
+    IF obstacle IS NOT NULL AND NEW.active AND TG_NARGS = 0 THEN
+        RAISE WARNING 'cron job % will not run: %', NEW.jobid, obstacle
+            USING HINT = 'Correct its row in cron.job, or unschedule it.';
+    END IF;
+    IF obstacle IS NOT NULL OR NOT NEW.active THEN
         due_at := NULL;
     END IF;
     IF TG_OP = 'INSERT' THEN
@@ -109,7 +127,7 @@ BEGIN
         UPDATE cron.job_schedule SET owner = to_regrole(quote_ident(NEW.username)) WHERE jobid = NEW.jobid;
     ELSIF TG_ARGV[0] = 'database' THEN
         UPDATE cron.job_schedule SET scheduled_in = current_database() WHERE jobid = NEW.jobid;
-    ELSIF NEW.schedule <> OLD.schedule OR NEW.active <> OLD.active THEN
+    ELSIF NEW.schedule <> OLD.schedule OR NEW.active <> OLD.active OR is_local <> was_local THEN
         UPDATE cron.job_schedule SET next_run = due_at, planned_at = checked_at WHERE jobid = NEW.jobid;
     END IF;
     PERFORM pg_notify('pg_cron', '');
@@ -163,11 +181,12 @@ BEGIN
         RAISE null_value_not_allowed USING MESSAGE = 'command can not be NULL';
     END IF;
     PERFORM cron.check_login(caller, role_name, database_name);
+    PERFORM txndb_cron_next_run(new_schedule, now());  -- This refuses an invalid schedule.
+    -- An existing job keeps `active`, so that a repeated script does not undo an operator's pause.
     INSERT INTO cron.job AS job (schedule, command, database, username, active, jobname)
     VALUES (new_schedule, new_command, database_name, role_name, coalesce(is_active, true), job_name)
     ON CONFLICT ON CONSTRAINT jobname_username_uniq DO UPDATE
-    SET schedule = new_schedule, command = new_command, database = database_name, username = role_name,
-        active = coalesce(is_active, job.active)
+    SET schedule = new_schedule, command = new_command, database = database_name, username = role_name
     RETURNING jobid INTO job_id;
     RETURN job_id;
 END

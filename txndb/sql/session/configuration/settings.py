@@ -38,6 +38,12 @@ def _normalize_zone(value: str) -> str:
     return session_zone(value).name
 
 
+def _normalize_cron_zone(value: str) -> str | None:
+    """Refuse offsets of a day or more, and the abbreviation MSK, whose rules Python's `datetime` cannot follow."""
+    zone = session_zone(_normalize_zone(value))
+    return None if abs(zone.fixed or 0) >= 24 * 3600 or zone.name == "MSK" else zone.name
+
+
 def _normalize_encoding(value: str) -> str:
     if re.sub(r"[^a-z0-9]", "", value.lower()) == "sqlascii":
         return "SQL_ASCII"
@@ -116,6 +122,7 @@ _LOCALES: Final = ("lc_messages", "lc_monetary", "lc_numeric", "lc_time")
 _NORMALIZERS: Final[dict[str, Callable[[str], str | None]]] = {
     "client_encoding": _normalize_encoding,
     "createrole_self_grant": _grant_options,
+    "cron.timezone": _normalize_cron_zone,
     "default_table_access_method": {"heap": "heap"}.get,
     "default_text_search_config": _search_configuration,
     # libpq hashes new passwords as this setting says, and only SCRAM verifiers are accepted.
@@ -178,6 +185,19 @@ def _settable_parameter(name: str) -> Parameter | None:
     parameter = SETTINGS.get(name.lower())
     if parameter is None and "." not in name:
         raise sql_error(SqlState.UNDEFINED_OBJECT, f'unrecognized configuration parameter "{name}"')
+    if parameter is None and name.lower().startswith("cron."):
+        raise sql_error(
+            SqlState.INVALID_NAME,
+            f'invalid configuration parameter name "{name}"',
+            detail='"cron" is a reserved prefix.',
+            hint="The settings of pg_cron are cron.launch_active_jobs and cron.timezone.",
+        )
+    if parameter is not None and "node" in parameter.context:
+        raise sql_error(
+            SqlState.CANT_CHANGE_RUNTIME_PARAM,
+            f'parameter "{parameter.name}" cannot be changed without restarting the server',
+            hint=f"Start each node with --set {parameter.name}=VALUE.",
+        )
     if parameter is not None and parameter.context[0] not in ("user", "superuser", "backend"):
         raise sql_error(SqlState.CANT_CHANGE_RUNTIME_PARAM, f'parameter "{parameter.name}" cannot be changed')
     return parameter
@@ -246,10 +266,18 @@ class Settings:
 
     def check(self, name: str, value: str) -> str:
         """Validate and normalize a value, raising the errors that SET would."""
-        key = name.lower()
         parameter = _settable_parameter(name)
-        if parameter is None:
-            return value
+        return value if parameter is None else self._normalize(parameter, value)
+
+    def check_for_node(self, name: str, value: str) -> str:
+        """Like `check`, for the option --set, which also takes the parameters that no session can set."""
+        parameter = SETTINGS.get(name.lower())
+        if parameter is not None and "node" in parameter.context:
+            return self._normalize(parameter, value)
+        return self.check(name, value)
+
+    def _normalize(self, parameter: Parameter, value: str) -> str:
+        key = parameter.name.lower()
         if key == "datestyle":
             return _date_style(value, self.get(key))
         normalized = _NORMALIZERS.get(key, str)(parameter.parse(value))

@@ -1,9 +1,13 @@
-"""Cron expressions, for backup schedules and pg_cron. Times are microseconds since the Unix epoch, in UTC."""
+"""Cron expressions, for backup schedules and pg_cron. Times are microseconds since the Unix epoch.
+
+Where clocks change, the library does as the cron daemon does. A schedule whose minute and hour are fixed runs once on
+such a day: at the first of two equal times, or at the end of the skipped hour. Any other follows the time that passes.
+"""
 
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime
+from datetime import UTC, datetime, tzinfo
 from typing import Final
 
 from cronsim import CronSim, CronSimError
@@ -30,14 +34,17 @@ _FIELD: Final = re.compile(rf"(?:{_ITEM}|\$)(?:,(?:{_ITEM}|\$))*", re.IGNORECASE
 _SCHEDULE_CHARS_MAX: Final = 1000
 
 
-def next_time(expression: str, after_us: int) -> int:
-    """Return the first later time that a cron expression names, in UTC. Raise 22023 for an invalid expression."""
+def next_time(expression: str, after_us: int, zone: tzinfo = UTC) -> int:
+    """Return the first later time that a cron expression names. Raise 22023 for an invalid expression."""
     fields = _NICKNAMES.get(expression.strip().lower(), expression).split()
     try:
         if len(fields) != 5:
             raise CronSimError("Wrong number of fields")
         fields[-1] = _RANGE_TO_SUNDAY.sub(r"\1-7", fields[-1])
-        found = next(CronSim(" ".join(fields), datetime.fromtimestamp(after_us // 1_000_000, UTC)), None)
+        after_s = after_us // 1_000_000
+        times = CronSim(" ".join(fields), datetime.fromtimestamp(after_s, zone))
+        # During the second of two equal hours, the library would return a time in the first.
+        found = next((time for time in times if time.timestamp() > after_s), None)
         if found is None:
             raise CronSimError("The expression matches no future time")
     except (CronSimError, ValueError) as error:
@@ -47,7 +54,11 @@ def next_time(expression: str, after_us: int) -> int:
     return int(found.timestamp()) * 1_000_000
 
 
-def next_job_time(schedule: str, after_us: int) -> int | None:
+def is_interval(schedule: str) -> bool:
+    return _INTERVAL.fullmatch(schedule) is not None
+
+
+def next_job_time(schedule: str, after_us: int, zone: tzinfo = UTC) -> int | None:
     """Return the first later time of a schedule of pg_cron, or None if it names a date that does not exist.
 
     Raise 22023 for an invalid schedule.
@@ -68,11 +79,11 @@ def next_job_time(schedule: str, after_us: int) -> int | None:
     day = day.replace("$", "L")
     try:
         next_time(f"{minute} {hour} {day} * {weekday}", after_us)
-        by_weekday_us = next_time(f"{minute} {hour} * {month} {weekday}", after_us)
+        by_weekday_us = next_time(f"{minute} {hour} * {month} {weekday}", after_us, zone)
     except SqlError:
         raise _invalid_schedule(schedule) from None
     try:
-        return next_time(f"{minute} {hour} {day} {month} {weekday}", after_us)
+        return next_time(f"{minute} {hour} {day} {month} {weekday}", after_us, zone)
     except SqlError:  # None of the months has the day. If both kinds of day are restricted, either suffices.
         return None if weekday.startswith("*") else by_weekday_us
 

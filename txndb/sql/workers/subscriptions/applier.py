@@ -29,7 +29,7 @@ from txndb.errors import (
     UnavailableError,
 )
 from txndb.sql.catalog.descriptors import TableDesc
-from txndb.sql.catalog.publications import publications_of
+from txndb.sql.catalog.publications import belongs_to_pg_cron, publications_of
 from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.session import Session
 from txndb.sql.subscriptions.connection import PublisherError
@@ -106,6 +106,8 @@ class _Destination(msgspec.Struct):
     table: TableDesc
     member: Member | None
     may_combine: bool
+    is_left_out: bool
+    """Whether its changes are never applied. That holds for pg_cron, whose jobs would run on both sides."""
     target: Target | None = None
 
 
@@ -168,7 +170,9 @@ class Attempt:
         may_combine = not (
             fires_row_triggers(tables) or any(publications_of(catalog, part) for part in tables)
         )
-        self._destinations[relation] = _Destination(table, self._members.get(table.id), may_combine)
+        is_left_out = belongs_to_pg_cron(catalog, table)
+        member = None if is_left_out else self._members.get(table.id)
+        self._destinations[relation] = _Destination(table, member, may_combine, is_left_out)
         return self._destinations[relation]
 
     async def _compile(self, relation: Relation, destination: _Destination) -> Target:
@@ -190,7 +194,7 @@ class Attempt:
 
     def _is_wanted(self, destination: _Destination, transaction: SourceTransaction) -> bool:
         if destination.member is None:
-            self.skips.unsubscribed_changes += 1
+            self.skips.unsubscribed_changes += not destination.is_left_out
             return False
         return destination.member.wants(transaction.commit_lsn)
 

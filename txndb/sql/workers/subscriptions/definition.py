@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import SubscriptionDesc
+from txndb.sql.catalog.publications import belongs_to_pg_cron
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.jobs.records import JobType, Status, end_job, read_active, revoke_claim
 from txndb.sql.session.blocks.block import Block
@@ -107,7 +108,7 @@ async def set_members(
     remaining = await state.read_members(c.txn)
     for schema_name, name in names:
         table = find_target(c.catalog, subscription.database_id, schema_name, name)
-        if remaining.pop(table.id, None) is None:
+        if not belongs_to_pg_cron(c.catalog, table) and remaining.pop(table.id, None) is None:
             if copy_data:
                 await check_empty(c.txn.unlocked_view(), c.catalog, table)
             state.put(c.txn, Member(table.id, needs_copy=copy_data))

@@ -25,6 +25,7 @@ from txndb.errors import InternalError, TxndbError, best_effort, log_if_internal
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import SubscriptionDesc, TableDesc
+from txndb.sql.catalog.publications import belongs_to_pg_cron
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.jobs.claims import Claim, ClaimLostError
 from txndb.sql.jobs.records import JobError
@@ -214,7 +215,7 @@ class Worker:
         async with self._session.context.using_newest_catalog(None) as tracking:
             catalog = tracking.tracking(None)
         table = catalog.by_id(table_id)
-        if not isinstance(table, TableDesc):
+        if not isinstance(table, TableDesc) or belongs_to_pg_cron(catalog, table):
             return
         report = self._report
         self._copying = f"{schema_name_of(catalog, table)}.{table.name}"
