@@ -3,10 +3,12 @@
 import asyncio
 import bdb
 import itertools
+import logging
 import re
 import signal
 import threading
 import time
+import warnings
 from contextlib import suppress
 
 import pytest
@@ -257,8 +259,39 @@ def test_shrinking_counts_runs_and_says_when_it_stops_early(world, monkeypatch):
 def test_exploration_that_passes_but_does_not_repeat_says_so(world):
     calls = itertools.count()
     assert world.postgres_url
-    with pytest.warns(UnrepeatableWarning, match="ran differently"):
+    with pytest.warns(UnrepeatableWarning, match=r'ran differently.* had "SELECT \d+" of client 1'):
         world.explore(COUNTER, [lambda conn: conn.execute(f"SELECT {next(calls)}")], seeds=1, faults=[])
+
+
+def test_names_of_savepoints_and_cursors_do_not_make_a_seed_unrepeatable(world):
+    numbers = itertools.count(8)
+
+    def nest(conn):
+        name = f'"s{next(numbers)}_x1"'
+        conn.execute(f"SAVEPOINT {name}; DECLARE {name} CURSOR FOR SELECT 1")
+        conn.execute(f"FETCH FORWARD 10 FROM {name}")
+        conn.execute(f"ROLLBACK TO SAVEPOINT {name}")
+        conn.execute(f"RELEASE {name}")
+
+    assert world.postgres_url
+    with warnings.catch_warnings(action="error"):
+        assert world.explore(COUNTER, [nest] * 2, seeds=1, faults=[]).ok
+
+
+def test_pytest_shows_only_the_output_of_the_reported_run(world, request):
+    def count(conn):
+        conn.execute("UPDATE counter SET n = n + 1")
+        logging.getLogger("shop").warning("counted")
+
+    def stays_zero(conn):
+        return conn.execute("SELECT n FROM counter").fetchone() == (0,)
+
+    logging.getLogger("shop").warning("before")
+    sections = []
+    request.node.add_report_section = lambda _when, name, text: sections.append((name, text))
+    assert "1 operation and" in str(failure_of(world.explore, COUNTER, [count] * 2, stays_zero, faults=[]))
+    logged = [line.split()[-1] for name, text in sections if name == "log" for line in text.splitlines()]
+    assert logged == ["before", "counted"]
 
 
 def test_setup_that_yields_goes_on_after_the_invariant(world):

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Generator, Iterator, Sequence
+from functools import partial
 from os.path import relpath
 from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
@@ -28,6 +29,7 @@ from zlib import crc32
 import pytest
 
 from txndb.testing.errors import ExplorationError
+from txndb.testing.output import TAKE_OUTPUT, PutBack
 
 if TYPE_CHECKING:
     from txndb.testing.cluster import RealCluster
@@ -128,6 +130,33 @@ def txndb_cluster(
             yield cluster
         finally:
             request.node.stash[_STORY] = cluster.story[-STORY_LINES:]
+
+
+def _take_output(item: pytest.Item) -> PutBack:
+    """Empty the buffers from which pytest makes a test's report. The fixtures caplog and capsys have their own."""
+    texts = {}
+    plugins = item.config.pluginmanager
+    if (capture := plugins.get_plugin("capturemanager")) is not None:
+        texts["stdout"], texts["stderr"] = capture.read_global_capture()
+    if (logs := plugins.get_plugin("logging-plugin")) is not None:
+        texts["log"] = logs.report_handler.stream.getvalue().strip()
+        logs.report_handler.reset()
+
+    def put_back() -> None:
+        for name, text in texts.items():
+            item.add_report_section("call", name, text)
+
+    return put_back
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+    """Let `explore` leave the output of its other runs out of the test's report."""
+    token = TAKE_OUTPUT.set(partial(_take_output, item))
+    try:
+        return (yield)
+    finally:
+        TAKE_OUTPUT.reset(token)
 
 
 @pytest.hookimpl(wrapper=True)

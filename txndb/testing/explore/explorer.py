@@ -11,6 +11,7 @@ import msgspec
 
 from txndb.testing.contents import describe_any_object
 from txndb.testing.errors import ExplorationError, UnrepeatableWarning, UsageError
+from txndb.testing.explore.differences import first_difference
 from txndb.testing.explore.plans import Plan
 from txndb.testing.explore.program import Program
 from txndb.testing.explore.report import describe_failure
@@ -18,13 +19,14 @@ from txndb.testing.explore.shrinker import Shrinker, ShrinkLimit
 from txndb.testing.explore.target import Cluster
 from txndb.testing.explore.trial import Trial
 from txndb.testing.interrupts import interrupts_preserved
+from txndb.testing.output import take_output
 
 _OTHER_INFLUENCES: Final = (
     "The test depends on something else, such as Python objects that the setup does not create anew, a thread that "
     "was started outside the setup and the clients, or another server."
 )
 _NOT_REPEATED: Final = f"The same seed did not fail in this way again. {_OTHER_INFLUENCES}"
-_RAN_DIFFERENTLY: Final = f"The same seed ran differently the second time. {_OTHER_INFLUENCES}"
+_RAN_DIFFERENTLY: Final = "The same seed ran differently the second time. {} " + _OTHER_INFLUENCES
 _NO_STATEMENT: Final = (
     "no statement of a client reached the cluster, so nothing was tested: let the clients use the cluster's "
     "connections, engines or postgres_url, and not a database that the application chose when it was imported"
@@ -66,8 +68,13 @@ class Explorer:
         self._shrink_limit = shrink_limit
 
     def explore(self, plans: Iterable[Plan]) -> Exploration:
-        """Run the plans, and leave the database empty. Raise `ExplorationError` for the first that fails."""
+        """Run the plans, and leave the database empty. Raise `ExplorationError` for the first that fails.
+
+        The test runner shows only the output of the reported run, or else of the last one.
+        """
         __tracebackhide__ = True
+        show_earlier_output = take_output()
+        show_earlier_output()  # The runner has it from now on, so it is not taken for the first run's.
         self._require_empty_database()
         try:
             return self._search(plans)
@@ -91,8 +98,12 @@ class Explorer:
             statement_count += trial.statement_count
         if warm_up is not None and trial is not None:
             self._raise_if_failed(warm_up, 0)
-            if self.run(trial.plan).events != trial.events:
-                warnings.warn(f"txndb: {_RAN_DIFFERENTLY}", UnrepeatableWarning, stacklevel=4)
+            if difference := first_difference(trial.events, self.run(trial.plan).events):
+                warnings.warn(
+                    f"txndb: {_RAN_DIFFERENTLY.format(difference)}", UnrepeatableWarning, stacklevel=4
+                )
+        if trial is not None:
+            trial.show_output()
         if not exploration.ok:
             raise UsageError(f"no operation succeeded in {exploration.seeds} seeds, so nothing was tested")
         if not statement_count:
@@ -110,12 +121,14 @@ class Explorer:
             if self._simulates_application and not trial.statement_count:
                 remarks.append(_FAILED_BEFORE_ANY_STATEMENT)
             report = describe_failure(trial, smallest, passed_count, remarks)
+            smallest.show_output()
             raise ExplorationError(report, trial.plan.seed, smallest.error)
 
     def run(self, plan: Plan) -> Trial:
         with interrupts_preserved():
             trial = Trial(self._cluster, self._program, plan)
             trial.run()
+        trial.show_output = take_output()
         return trial
 
     def _require_empty_database(self) -> None:
@@ -135,8 +148,8 @@ class Explorer:
             again = self.run(trial.plan)
             if again.signature != trial.signature:
                 remarks.append(_NOT_REPEATED)
-            elif again.events != trial.events:
-                remarks.append(_RAN_DIFFERENTLY)
+            elif difference := first_difference(trial.events, again.events):
+                remarks.append(_RAN_DIFFERENTLY.format(difference))
         if self.run(trial.plan._replace(operations=())).signature == trial.signature:
             remarks.append(_FAILS_WITHOUT_OPERATIONS)
             shrinker.remove_faults()

@@ -38,6 +38,7 @@ from txndb.testing.explore.program import Program, Step, is_generator
 from txndb.testing.explore.target import Cluster
 from txndb.testing.history import SETUP, Event
 from txndb.testing.interrupts import ends_the_test
+from txndb.testing.output import PutBack
 
 INVARIANT: Final = "the invariant"
 _PHASES: Final = 4
@@ -58,6 +59,8 @@ class Trial:
         self.culprit = "a client"
         self.events: list[Event] = []
         self.statement_count = 0
+        self.show_output: PutBack = lambda: None
+        """Adds what the run has logged and printed to the test runner's report."""
         self.started: list[Operation] = []
         """The operations that have begun, with their actual times."""
         self._cluster = cluster
