@@ -15,6 +15,7 @@ from tests.support.sql.harness import run_async
 
 READS = 600
 WRITES = 150
+EMPTY_LINE_ERROR = ("22P04", 'missing data for column "b"', "", "", 'COPY two, line : ""')
 
 NOISE = (
     b"\n",
@@ -124,6 +125,8 @@ def test_copy_from_matches_postgres_on_random_input(postgres_records: Records) -
             found = await ours.copy_in(*case, piece_size)
             if "data follows the end-of-copy marker" in found:  # PostgreSQL ignores that data.
                 assert re.search(rb"(^|[\r\n])\\\.[\r\n]+[^\r\n]", case[2]), case
+            elif "csv" in case[1] and without_line(expected) == EMPTY_LINE_ERROR:  # txndb skips that line.
+                assert without_line(found) != EMPTY_LINE_ERROR, case
             else:
                 assert without_line(found) == without_line(expected), case
 

@@ -83,6 +83,8 @@ def random_load(random):
                 field = f'"{field}"' if is_csv else field.replace("\n", "\\\n")
             fields.append(field)
         lines.append("|".join(fields) + "\n")
+        if is_csv and number % 5 == 4:
+            lines.append("\n" * (number % 3))
     return f"({', '.join(options)})", "".join(lines).encode()
 
 

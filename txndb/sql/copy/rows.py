@@ -1,11 +1,13 @@
 """Conversion of COPY data to rows: a whole column at a time, or row by row to locate an error.
 
 An error reports its line of the file as an editor would count it: a line break within a value counts too.
+So does an empty line of CSV, which is skipped unless the COPY has only one column.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import accumulate
 from typing import Final, NamedTuple
@@ -18,6 +20,7 @@ from txndb.sql import types
 from txndb.sql.copy.columns import PreparedColumn, column_parser, prepare_columns
 from txndb.sql.copy.fields import Field, FieldSplitter, field_splitter
 from txndb.sql.copy.layout import Layout
+from txndb.sql.copy.opening import Doubt, Opening, OpeningReader, examined_records
 from txndb.sql.copy.records import CsvSplitter, RecordSplitter, TextSplitter
 from txndb.sql.executor.codegen import Row
 from txndb.sql.types.encodings import Decoder
@@ -39,7 +42,9 @@ class Piece(NamedTuple):
     size_bytes: int
     is_last: bool
     records: list[str]
-    header: str | None = None
+    empty_lines: Mapping[int, int]
+    """The number of skipped lines before the record with each index. The last index may be that of a later record."""
+    opening: Opening | None = None
     error: SqlError | None = None
     """It follows the records."""
 
@@ -53,6 +58,8 @@ class RowBuffer:
         """Whether the COPY is in binary format, so that error messages cannot quote a row's text."""
         self.rows: list[Row] = []
         self.records: list[str] = []
+        self.empty_lines: Counter[int] = Counter()
+        """The number of skipped lines before the row with each index."""
         self.lines_before = 0
         self.line_break = "\n"
 
@@ -60,17 +67,25 @@ class RowBuffer:
         """Drop the first `count` rows."""
         self.lines_before = self.line_of(count - 1)
         del self.rows[:count], self.records[:count]
+        if self.empty_lines:
+            self.empty_lines = Counter({at - count: n for at, n in self.empty_lines.items() if at >= count})
 
     def line_of(self, at: int) -> int:
         """Return the input line number on which the buffered row at index `at` ends."""
         text = "".join(self.records[: at + 1])
-        return self.lines_before + at + 1 + (text.count(self.line_break) if self.line_break in text else 0)
+        break_count = text.count(self.line_break) if self.line_break in text else 0
+        empty_count = sum(count for index, count in self.empty_lines.items() if index <= at)
+        return self.lines_before + at + 1 + break_count + empty_count
 
     def lines_of(self, indexes: Sequence[int]) -> list[int]:
         """Like `line_of`, for many rows."""
-        if self.line_break not in "".join(self.records):
+        if not self.empty_lines and self.line_break not in "".join(self.records):
             return [self.lines_before + at + 1 for at in indexes]
-        breaks = list(accumulate(record.count(self.line_break) for record in self.records))
+        breaks = list(
+            accumulate(
+                record.count(self.line_break) + self.empty_lines[at] for at, record in enumerate(self.records)
+            )
+        )
         return [self.lines_before + at + 1 + breaks[at] for at in indexes]
 
     def context_of(self, at: int) -> str:
@@ -91,7 +106,7 @@ class RowBuffer:
     def context_of_next(self, record: str) -> str:
         """Return the error context, with table and line number, for the record that follows the buffered rows."""
         line = self.line_of(len(self.records) - 1) + 1 + record.count(self.line_break)
-        return self.context_of_line(line)
+        return self.context_of_line(line + self.empty_lines[len(self.records)])
 
 
 def quote_for_context(text: str) -> str:
@@ -120,7 +135,10 @@ class RowReader:
         self._fields = field_splitter(layout)
         self._parsers = [types.text_parser(t) for t in column_types]
         self._column_parsers = [column_parser(t, p) for t, p in zip(column_types, self._parsers, strict=True)]
-        self._header = bool(layout.header)
+        self._first_records: list[str] | None = [] if layout.header or layout.csv else None
+        """The records that are held back until they can be examined together. It is None afterwards."""
+        self._skips_empty_lines = layout.csv and len(columns) > 1
+        self._doubt: Doubt | None = None
         self._default_finder: FieldSplitter | None = None
         """Gives None for the fields that are the DEFAULT string. Each row then ends with a flag for each field."""
         if layout.default is not None:
@@ -130,10 +148,14 @@ class RowReader:
         self.reads_columns = bool(columns) and self._default_finder is None
         """Whether records without errors are converted a column at a time."""
 
-    @property
-    def has_ambiguous_end(self) -> bool:
-        """Whether the line that was taken for the end marker could also have been a row."""
-        return self._splitter.ended and self._layout.csv and self.column_count == 1
+    def doubts(self) -> Iterator[Doubt]:
+        """Yield the ways in which the data, which has ended, may have been misread."""
+        if self._doubt is not None:
+            yield self._doubt
+        if self._splitter.ended and self._layout.csv and self.column_count == 1:
+            yield Doubt(
+                r"the last line, \., was taken for the end-of-copy marker", "If it is a value, quote it."
+            )
 
     def feed(self, data: bytes, batch: RowBuffer, *, last: bool = False) -> None:
         """Decode the next chunk of COPY data, and append the rows that it completes to `batch`.
@@ -150,11 +172,24 @@ class RowReader:
         broken = decoder.error is not None
         records = splitter.feed(text, last=last and not broken, broken=broken)
         error = splitter.error or decoder.error
-        header = None
-        if self._header and (records or (error is None and (last or splitter.ended))):
-            self._header = False
-            header = records.pop(0) if records else ""
-        return Piece(len(data), last, records, header, error)
+        opening = None
+        if self._first_records is not None:
+            records = self._first_records + records
+            _, has_enough = examined_records(records)
+            if not (has_enough or last or splitter.ended or error is not None):
+                self._first_records = records
+                return Piece(len(data), last, [], {})
+            self._first_records = None
+            if records or error is None:
+                opening = OpeningReader(self._layout, self._names).read(records)
+                if opening.header is not None:
+                    del records[: opening.header_at + 1]
+        empty_lines: Mapping[int, int] = {}
+        if self._skips_empty_lines and not all(records):
+            empty_at = (at for at, record in enumerate(records) if not record)
+            empty_lines = Counter(at - earlier_count for earlier_count, at in enumerate(empty_at))
+            records = list(filter(None, records))
+        return Piece(len(data), last, records, empty_lines, opening, error)
 
     def preparation_of(self, records: list[str]) -> Callable[[], list[PreparedColumn] | None]:
         """Return a task for the pool, which does the part of `take` that depends on no session."""
@@ -164,22 +199,43 @@ class RowReader:
         """Do the second half of `feed`. `prepared` is the result of `preparation_of` the piece's records."""
         if self._splitter.line_end == "\r":
             batch.line_break = "\r"
-        if piece.header is not None:
-            self._take_header(piece.header, batch)
+        if piece.opening is not None:
+            self._take_opening(piece.opening, batch)
+        for at, count in piece.empty_lines.items():
+            batch.empty_lines[len(batch.records) + at] += count
         if piece.records:
             self._take_records(piece.records, batch, prepared)
         if piece.error is not None:
             piece.error.context = batch.context_of_next(self._splitter.unfinished())
             raise piece.error
 
-    def _take_header(self, record: str, batch: RowBuffer) -> None:
-        if self._layout.header == "match":
-            try:
-                self._match(self._fields.names(record))
-            except SqlError as error:
-                error.context = f"{batch.context_of_next(record)}: {quote_for_context(record)}"
-                raise
-        batch.lines_before += 1 + record.count(batch.line_break)
+    def _take_opening(self, opening: Opening, batch: RowBuffer) -> None:
+        self._doubt = opening.doubt
+        header = opening.header
+        if header is None:
+            return
+        batch.lines_before += opening.header_at
+        try:
+            if self._layout.header == "match":
+                self._match(self._fields.names(header))
+            if opening.error is not None:
+                raise opening.error
+        except SqlError as error:
+            error.hint = error.hint if opening.error is None else opening.error.hint
+            error.context = f"{batch.context_of_next(header)}: {quote_for_context(header)}"
+            self.add_hint(error, header)
+            raise
+        batch.lines_before += 1 + header.count(batch.line_break)
+
+    def add_hint(self, error: TxndbError, record: str) -> None:
+        """Name the likely cause of an error that a record has raised, if the layout of the file shows one."""
+        if error.hint or not error.code.startswith(("22", "23")):
+            return
+        is_empty_row = self._skips_empty_lines and not record.strip(self._layout.delimiter)
+        if is_empty_row and error.code != SqlState.BAD_COPY_FILE_FORMAT:
+            error.hint = "The line has no values, like an empty row of a spreadsheet. Remove it."
+        elif self._doubt is not None:
+            error.hint = self._doubt.as_hint()
 
     def _match(self, found: list[Field]) -> None:
         """Raise 22P04 unless the header names the columns."""
@@ -244,5 +300,6 @@ class RowReader:
                 )
             else:
                 error.context += f": {quote_for_context(record)}"
+            self.add_hint(error, record)
             raise
         return (*row, *defaults)

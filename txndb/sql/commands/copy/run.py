@@ -252,7 +252,12 @@ class CopyFrom:
         rows, indexes = await self._wanted(self.batch.rows, range(len(self.batch.rows)))
         if rows and (bad := self.insert.target.constraints.first_violation(rows, self.x)):
             bad[1].context = self.batch.context_with_text(indexes[bad[0]])
+            self._add_hint(bad[1], indexes[bad[0]])
             raise bad[1]
+
+    def _add_hint(self, error: TxndbError, at: int) -> None:
+        if isinstance(self._reader, RowReader):
+            self._reader.add_hint(error, self.batch.records[at])
 
     async def _wanted(self, given: Rows, indexes: Sequence[int]) -> tuple[Rows, Sequence[int]]:
         """Add the defaults to parsed rows. Return those that pass WHERE, with their indexes in the batch."""
@@ -289,6 +294,7 @@ class CopyFrom:
             if error.row is not None:
                 unique = error.code == SqlState.UNIQUE_VIOLATION
                 error.context = (batch.context_of if unique else batch.context_with_text)(indexes[error.row])
+                self._add_hint(error, indexes[error.row])
             raise
         self.count += len(rows) if self._is_into_view else inserted_count
         self.progress.tuples_processed = self.count
@@ -306,9 +312,7 @@ class CopyFrom:
 
     async def _finish(self) -> None:
         await self._take(b"", last=True)
-        if isinstance(self._reader, RowReader) and self._reader.has_ambiguous_end:
-            message = r"the last line, \., was taken for the end-of-copy marker"
-            hint = "If it is a value, quote it."
+        for message, hint in self._reader.doubts() if isinstance(self._reader, RowReader) else ():
             self.session.notices.add(
                 Notice("WARNING", SqlState.WARNING, message, hint=hint), may_refuse=False
             )
