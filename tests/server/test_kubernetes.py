@@ -12,7 +12,8 @@ from txndb.server.cli import start
 
 DIRECTORY = ROOT / "cluster/kubernetes"
 EVERYTHING = (
-    "replicas=5,encryptionSecret=key,draining.connectionWaitSeconds=45,backupVolume.enabled=true,backupVolume.className=nfs,"
+    "replicas=5,encryptionSecret=key,draining.connectionWaitSeconds=45,"
+    "backupVolume.enabled=true,backupVolume.className=nfs,"
     "extraArgs={--set,search_path=a b},podLabels.app=other,storage.className=fast"
 )
 needs_helm = pytest.mark.skipif(not shutil.which("helm"), reason="helm is not installed")
