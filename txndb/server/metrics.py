@@ -22,7 +22,7 @@ BY_SUBJECT: Final = {
     "SQL": {
         "txndb_sql_connections": "Open SQL sessions.",
         "txndb_statements_total": "Statements executed.",
-        "txndb_statement_duration_seconds": "The latency of statements, until their first rows or COPY data.",
+        "txndb_statement_duration_seconds": "The latency of statements, until their last row.",
         "txndb_statement_seconds_total": "Time spent in statements.",
         "txndb_commit_wait_seconds_total": "The part of that time spent waiting for the clock after replication.",
         "txndb_statements_failed_total": "Statements that ended with an error.",

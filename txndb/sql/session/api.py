@@ -10,7 +10,6 @@ import msgspec
 
 from txndb.errors import TxndbError
 from txndb.primitives.datum import Datum
-from txndb.sql.catalog.activity import StatementCounts
 from txndb.sql.plan.logical import StatementKind
 from txndb.sql.plan.physical import OutputColumn
 from txndb.sql.types.collations import Collation
@@ -49,8 +48,10 @@ class CopyIn(Protocol):
     """A callback to await when the operation has completed. It is set if the transaction must commit after this
     statement.
     """
-    on_success: Callable[[], None]
-    """A callback for the very end of a statement that has succeeded. It cannot wait or fail."""
+    on_success: Callable[[str], None]
+    """A callback for the very end of a statement that has succeeded, with its tag. It cannot wait or fail."""
+    on_failure: Callable[[], None]
+    """A callback for any other end. It must ignore repeated calls, and those after `on_success`."""
 
     binary: bool
     """Whether the data is in the binary format."""
@@ -85,8 +86,10 @@ class CopyOut(Protocol):
     tag: str
     then: Callable[[], Awaitable[None]] | None
     """See `CopyIn.then`."""
-    on_success: Callable[[], None]
+    on_success: Callable[[str], None]
     """See `CopyIn.on_success`."""
+    on_failure: Callable[[], None]
+    """See `CopyIn.on_failure`."""
 
     binary: bool
     """Whether the data is in the binary format."""
@@ -105,10 +108,10 @@ class RowStream(Protocol):
     tag: str
     then: Callable[[], Awaitable[None]] | None
     """See `CopyIn.then`."""
-    on_success: Callable[[], None]
+    on_success: Callable[[str], None]
     """See `CopyIn.on_success`."""
-    counts: StatementCounts
-    """The statement's statistics, whose row count grows as rows are streamed."""
+    on_failure: Callable[[], None]
+    """See `CopyIn.on_failure`."""
 
     def __aiter__(self) -> AsyncGenerator[list[tuple[Datum, ...]], None]:
         """Yield lists of rows. `tag` is valid after the last list."""

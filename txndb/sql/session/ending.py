@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 
 from txndb.errors import drop_tracebacks
 from txndb.sql.session.api import Result
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.planning.source import Source
+from txndb.sql.session.queries.portals import Portal
 from txndb.sql.session.shared.shortcut_exits import Shortcut, exit_reason
 from txndb.sql.session.undo import StatementMark
 
@@ -43,12 +43,18 @@ def end_statement(
 
     `results` has one entry for each execution, or none if the statement has failed. `spent_us` is the time of one
     execution. `is_abandoned` means that a shortcut was stopped halfway, so the notices since `mark` are dropped.
+    A statement whose rows or COPY data are still to be streamed is counted when the stream ends.
     """
     if mark is not None:
         if is_abandoned:
             mark.undo_in_memory()
         if mark.owns_recording:
             mark.release()
+    if results and (stream := results[0].copy or results[0].rest) is not None:
+        ending = _StreamEnding(context, source, spent_us)
+        stream.on_success = ending.on_success
+        stream.on_failure = ending.on_failure
+        return
     info = context.info
     statements = context.services.statements
     counts = statements.count(
@@ -62,10 +68,7 @@ def end_statement(
         client=info,
     )
     if info.lock_wait_us:
-        statements.count_lock_wait(
-            statements.id_of(info.role_id, info.database_id, source.text), info.lock_wait_us
-        )
-        info.lock_wait_us = 0
+        _count_lock_wait(context, source)
     if context.committed_range_count:
         counts.commits += 1
         counts.ranges += context.committed_range_count
@@ -73,20 +76,60 @@ def end_statement(
     for result in results:
         if result.columns is not None:
             counts.rows += len(result.rows)
-            if result.rest is not None:
-                result.rest.counts = counts
         elif (written := result.tag.rpartition(" ")[2]).isdigit():
             counts.rows += int(written)
-        if (stream := result.copy or result.rest) is not None:
-            stream.on_success = partial(
-                _log_stream, context, source.text, context.services.wall_us() - spent_us
-            )
-        elif spent_us >= context.logged_from_us:
+        if spent_us >= context.logged_from_us:
             statements.log_duration(source.text, spent_us)
 
 
-def _log_stream(context: SessionContext, text: str, began_us: int) -> None:
-    """Log the duration of a statement whose rows or COPY data have been streamed to their end."""
-    spent_us = context.services.wall_us() - began_us
-    if spent_us >= context.logged_from_us:
-        context.services.statements.log_duration(text, spent_us)
+def _count_lock_wait(context: SessionContext, source: Source) -> None:
+    info = context.info
+    statements = context.services.statements
+    statements.count_lock_wait(
+        statements.id_of(info.role_id, info.database_id, source.text), info.lock_wait_us
+    )
+    info.lock_wait_us = 0
+
+
+class _StreamEnding:
+    """Ends a statement with its stream. Only the first outcome counts."""
+
+    def __init__(self, context: SessionContext, source: Source, spent_us: int) -> None:
+        self._context = context
+        self._source = source
+        self._began_us = context.services.wall_us() - spent_us
+        self._has_ended = False
+
+    def on_success(self, tag: str) -> None:
+        self._end((Result(tag),))
+
+    def on_failure(self) -> None:
+        self._end(())
+
+    def _end(self, results: Sequence[Result]) -> None:
+        if not self._has_ended:
+            self._has_ended = True
+            spent_us = self._context.services.wall_us() - self._began_us
+            end_statement(self._context, self._source, spent_us, results)
+
+
+def suspend_statement(context: SessionContext, portal: Portal, spent_us: int) -> None:
+    """Leave a statement whose portal has more rows to be counted when that ends, with the time of all its fetches."""
+    source = portal.prepared.source
+    role_id = context.info.role_id
+    if context.info.lock_wait_us:
+        _count_lock_wait(context, source)
+
+    def count(has_failed: bool) -> None:
+        info = context.info
+        statements = context.services.statements
+        total_us = max(0, portal.spent_us)
+        counts = statements.count(
+            role_id, info.database_id, source.text, source.plan, total_us, failed=has_failed, client=info
+        )
+        counts.rows += portal.returned_count
+        if not has_failed and total_us >= context.logged_from_us:
+            statements.log_duration(source.text, total_us)
+
+    portal.spent_us = spent_us
+    portal.on_end = count

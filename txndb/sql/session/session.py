@@ -43,7 +43,7 @@ from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.configuration.settings import MESSAGE_LEVELS, StoredValue
 from txndb.sql.session.configuration.timeouts import Bound
 from txndb.sql.session.context import SessionContext
-from txndb.sql.session.ending import end_statement
+from txndb.sql.session.ending import end_statement, suspend_statement
 from txndb.sql.session.guard import Guard
 from txndb.sql.session.monitoring.backend_status import BackendStatus
 from txndb.sql.session.monitoring.callers import CONNECTING_CALLER
@@ -426,7 +426,10 @@ class Session:
             raise (too_deep if block is None else await self.transactions.failed(too_deep)) from None
         finally:
             spent_us = self.services.wall_us() - began_us
-            end_statement(self.context, source, spent_us, () if result is None else (result,))
+            if portal is not None and result is not None and result.suspended and block is not None:
+                suspend_statement(self.context, portal, spent_us)
+            else:
+                end_statement(self.context, source, spent_us, () if result is None else (result,))
             if block is not None:
                 self.transactions.release_lookups(result)
 
@@ -705,6 +708,8 @@ class Session:
             prepared.set_described(self.utilities.columns(self, prepared.source.node))
         block = self.transactions.current
         depth = len(block.savepoints) if block is not None else 0
+        if portal in self.queries.portals:  # The unnamed portal is replaced.
+            self.queries.portals[portal].end_statement()
         new_portal = self.queries.portals[portal] = Portal(
             portal, prepared, params, self.context.result_account, depth
         )
@@ -751,9 +756,7 @@ class Session:
         if portal.block is not None and portal.block.state.has_failed:
             self.check_allowed_after_failure(source)
         if portal.readable:
-            result = await self._read_more(portal, max_rows)
-            self.transactions.release_lookups()
-            return result
+            return await self._fetch_again(portal, max_rows)
         if portal.done:
             raise sql_error(
                 SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, f'portal "{portal.name}" cannot be run anymore'
@@ -782,8 +785,24 @@ class Session:
         if max_rows:
             if isinstance(result.rest, StoredResult):
                 portal.hold_rows(result.tag, result.columns, result.rest.rows)
+                result.rest.on_success(result.tag)
             return await self._read_more(portal, max_rows)
         portal.buffer = []
+        return result
+
+    async def _fetch_again(self, portal: Portal, max_rows: int) -> Result:
+        on_end = portal.on_end
+        portal.on_end = None  # An error closes the portal before the time of this fetch is known.
+        result = None
+        began_us = self.services.wall_us()
+        try:
+            result = await self._read_more(portal, max_rows)
+        finally:
+            portal.spent_us += self.services.wall_us() - began_us
+            portal.on_end = on_end
+            if result is None or not result.suspended:
+                portal.end_statement(has_failed=result is None)
+        self.transactions.release_lookups()
         return result
 
     async def _read_more(self, portal: Portal, max_rows: int) -> Result:

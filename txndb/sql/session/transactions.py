@@ -204,8 +204,8 @@ class Transactions:
         else:
             lease.end_statement(has_cursors=bool(queries.cursors or queries.portals) and queries.any_running)
 
-    def _end_stream(self, on_success: Callable[[], None]) -> None:
-        on_success()
+    def _end_stream(self, on_success: Callable[[str], None], tag: str) -> None:
+        on_success(tag)
         self.release_lookups()
 
     def leave(self, *, keep_settings: bool) -> Block:

@@ -77,7 +77,8 @@ class CopyTo:
         self.binary = layout.binary
         self.column_count = len(output)
         self.then: Callable[[], Awaitable[None]] | None = None
-        self.on_success: Callable[[], None] = lambda: None
+        self.on_success: Callable[[str], None] = lambda tag: None
+        self.on_failure: Callable[[], None] = lambda: None
         self.tag = "COPY 0"
         self.error: TxndbError | None = None
         """An error that occurred while the first rows were read. As in PostgreSQL, the client gets it after the COPY
@@ -115,6 +116,16 @@ class CopyTo:
                 await asyncio.sleep(0)
 
     async def __aiter__(self) -> AsyncIterator[list[bytes]]:
+        try:
+            async with aclosing(self._all_lines()) as batches:
+                async for lines in batches:
+                    yield lines
+        except BaseException:
+            self.on_failure()
+            raise
+        self.on_success(self.tag)
+
+    async def _all_lines(self) -> AsyncGenerator[list[bytes], None]:
         self._info.copy_statement = self._progress
         try:
             if self.error is not None:
@@ -136,7 +147,6 @@ class CopyTo:
         if self.then is not None:
             await self._guard.run(self.then(), self._since_s)
         self.tag = f"COPY {self._progress.tuples_processed}"
-        self.on_success()
 
     def _stream(self, rest: RowStream) -> AsyncGenerator[list[bytes], None]:
         if self._queue is not None:

@@ -153,7 +153,8 @@ class CopyFrom:
         self.block = block
         self.owns_block = owns_block
         self.then: Callable[[], Awaitable[None]] | None = None
-        self.on_success: Callable[[], None] = lambda: None
+        self.on_success: Callable[[str], None] = lambda tag: None
+        self.on_failure: Callable[[], None] = lambda: None
         held_input = session.services.budget.open(MemoryKind.WORKERS, session.env.process_id)
         self._reader = reader
         self._input = InputQueue(reader, session.services.pool, held_input)
@@ -330,7 +331,7 @@ class CopyFrom:
             await self.session.transactions.commit(self.block)
         elif self.then is not None:
             await self.then()
-        self.on_success()
+        self.on_success(f"COPY {self.count}")
 
     async def _finish_loading(self, loader: BulkLoader) -> None:
         try:
@@ -345,6 +346,7 @@ class CopyFrom:
         raise await self._fail(QueryCanceledError(f"COPY from stdin failed: {message}"))
 
     def _stop_sending(self) -> None:
+        self.on_failure()
         self.session.context.info.copy_statement = None
         self._input.abandon()
         if self.loader is not None:

@@ -94,7 +94,8 @@ class OpenQueries:
         cursor = self.cursors.pop(name, None)
         if cursor is not None and cursor.persisted:
             cursor.block.release()
-        self.portals.pop(name, None)
+        if (portal := self.portals.pop(name, None)) is not None and portal.on_end is not None:
+            portal.end_statement()
 
     def rows(self) -> Iterator[tuple[str, str, bool, bool, bool, int]]:
         """Yield the rows of pg_cursors."""

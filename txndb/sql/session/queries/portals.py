@@ -54,6 +54,10 @@ class Portal(msgspec.Struct, eq=False):
     _is_materialized: bool = False
     tag: str = "SELECT 0"
     """The command tag, whose row count is replaced in each result."""
+    spent_us: int = 0
+    """The time of the fetches so far."""
+    on_end: Callable[[bool], None] | None = None
+    """Adds a suspended statement to the statistics, and is told whether it has failed."""
     _account: LastingAccount | None = None
     _fixed_bytes: int = 0
 
@@ -100,6 +104,13 @@ class Portal(msgspec.Struct, eq=False):
         else:
             self.hold(Result(tag, columns, as_list(rows)))
 
+    def end_statement(self, *, has_failed: bool = False) -> None:
+        """Count the statement if it was suspended, because no more rows will be fetched."""
+        on_end = self.on_end
+        self.on_end = None
+        if on_end is not None:
+            on_end(has_failed)
+
     def _fail(self) -> None:
         """Mark the query as ended early."""
         self.stream = None
@@ -144,6 +155,7 @@ class Portal(msgspec.Struct, eq=False):
 
     def as_cursor(self, block: Block) -> Cursor:
         """Return a cursor that continues from the portal's position."""
+        self.end_statement()
         cursor = Cursor(
             block,
             None if self.done else self.stream,
@@ -196,6 +208,7 @@ class Portal(msgspec.Struct, eq=False):
 
     async def close(self) -> None:
         """End the query."""
+        self.end_statement()
         stream = self.stream
         self._fail()
         await close_stream(stream)

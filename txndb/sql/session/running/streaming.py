@@ -17,7 +17,6 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Final
 
 from txndb.errors import TxndbError
-from txndb.sql.catalog.activity import StatementCounts
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.executor.spill.stores import RowStore
@@ -38,8 +37,8 @@ class StreamingResult:
         """The command tag, which is valid after the last row."""
         self.then: Callable[[], Awaitable[None]] | None = None
         """A callback to await after the last row. It is set if the transaction must commit after this statement."""
-        self.on_success: Callable[[], None] = lambda: None
-        self.counts = StatementCounts()
+        self.on_success: Callable[[str], None] = lambda tag: None
+        self.on_failure: Callable[[], None] = lambda: None
         self._since_s = asyncio.get_running_loop().time()
         self._execution = execution
         self._stream = execution.batches(to_the_end=True)
@@ -82,17 +81,17 @@ class StreamingResult:
         try:
             while (rows := await run(self._next_rows(), self._since_s)) is not None:
                 self._row_count += len(rows)
-                self.counts.rows += len(rows)
                 yield rows
         except TxndbError as error:
             raise await transactions.failed(await self.block.error_to_report(error)) from None
         if self.then is not None:
             await run(self.then(), self._since_s)
         self.tag = f"SELECT {self._row_count}"
-        self.on_success()
+        self.on_success(self.tag)
 
     async def close(self) -> None:
         """Stop reading and release the stream."""
+        self.on_failure()
         await self._stream.aclose()
 
 
@@ -104,20 +103,20 @@ class StoredResult:
         self.rows = rows
         self.then: Callable[[], Awaitable[None]] | None = None
         """A callback to await after the last row. It is set if the transaction must commit after this statement."""
-        self.on_success: Callable[[], None] = lambda: None
-        self.counts = StatementCounts()
+        self.on_success: Callable[[str], None] = lambda tag: None
+        self.on_failure: Callable[[], None] = lambda: None
         self._guard = guard
         self._since_s = asyncio.get_running_loop().time()
 
     async def __aiter__(self) -> AsyncGenerator[Rows, None]:
         for rows in self.rows.pieces():
-            self.counts.rows += len(rows)
             yield rows
             await asyncio.sleep(0)  # The statement may have committed, so nothing may cancel it now.
         if self.then is not None:
             await self._guard.run(self.then(), self._since_s)
-        self.on_success()
+        self.on_success(self.tag)
 
     async def close(self) -> None:
         """Drop the rows."""
+        self.on_failure()
         self.rows.close()
