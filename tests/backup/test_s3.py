@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -18,6 +19,7 @@ import pytest
 
 import txndb
 from tests.support.sql.dumps import SCRIPT, definitions, restored, rows
+from tests.support.waiting import wait_until
 from txndb.errors import SqlError
 from txndb.resources.limits import NodeLimits
 from txndb.server.disk import bucket_clients, buckets
@@ -74,17 +76,48 @@ def test_cluster_backup_in_s3_is_restored_into_a_new_cluster(bucket, tmp_path):
             assert conn.execute("SHOW work_mem").fetchone() == ("7MB",)
 
 
+@pytest.mark.process
+def test_console_and_metrics_tell_a_working_schedule_to_s3_from_a_failing_one(bucket, proxy, tmp_path):
+    proxy.refused_paths = re.compile(r"/refused/.*\.data")
+
+    def page(name):
+        with urlopen(f"http://{node.info.http}/{name}") as answer:
+            return re.sub("<[^>]*>", "", answer.read().decode().replace("</td>", " | "))
+
+    with LocalCluster(tmp_path, 1) as cluster:
+        (node,) = cluster.nodes
+        with psycopg.connect(node.url, autocommit=True) as conn:
+            conn.execute("CREATE TABLE t AS SELECT 1")
+            create = "CREATE SCHEDULE {} FOR BACKUP INTO '{}' RECURRING '@yearly' "
+            create += "WITH SCHEDULE OPTIONS first_run = 'now'"
+            conn.execute(create.format("working", f"{bucket}/scheduled"))
+            conn.execute(create.format("broken", f"{bucket}/refused"))
+        wait_until(
+            lambda: re.search(
+                r"broken \| failing \| never \|[^|]*403 Forbidden.*working \| active \| \d+ s ago",
+                page("jobs"),
+            )
+        )
+        metrics = page("metrics")
+        assert (
+            'schedule_failing{schedule="broken"} 1' in metrics
+            and 'schedule_failing{schedule="working"} 0' in metrics
+        )
+
+
 class Proxy(ThreadingHTTPServer):
     """An HTTP proxy that injects faults in front of the mock S3 server.
 
     Each item of `faults` fails one request. An item is an HTTP status to return, "hang" (never reply), "stall" (send
-    half of the body), "drop" (close the connection) or "lose" (pass the request on, but return 503).
+    half of the body), "drop" (close the connection) or "lose" (pass the request on, but return 503). Requests
+    that match the pattern `refused_paths` get 403.
     """
 
     def __init__(self, upstream):
         super().__init__(("127.0.0.1", 0), ProxyHandler)
         self.upstream = upstream
         self.faults = []
+        self.refused_paths = None
         self.requests = []
         self.closing = Event()
 
@@ -94,6 +127,8 @@ class ProxyHandler(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.server.requests.append((self.command, self.headers.get("x-amz-checksum-sha256")))
         fault = self.server.faults.pop(0) if self.server.faults else None
+        if self.server.refused_paths and self.server.refused_paths.search(self.path):
+            fault = 403
         if isinstance(fault, int):
             self.answer(
                 fault, {}, b"<Error><Code>Code</Code><Message>No.</Message><Token>sesame</Token></Error>"

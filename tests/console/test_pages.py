@@ -55,7 +55,8 @@ def test_console_retains_enough_metric_samples_for_a_one_hour_chart():
     samples = [Sample(end_us, 5, [1, 2], 1, 0, 0, 0, end_us, 0, 0) for end_us in ends_us]
     window = Window.before(now_us, 3_600_000_000, 30_000_000)
     assert resample(samples, window) == [
-        Sample(us, 30, [6, 12], 6, 0, 0, 0, us, 0, 0) for us in window.ends_us
+        Sample(us, 30, [6, 12], 6, 0, 0, 0, pytest.approx(us - 12_500_000, abs=9), 0, 0)
+        for us in window.ends_us
     ]
 
 
@@ -102,7 +103,7 @@ def test_console_shows_data_from_all_nodes_with_sql_literals_redacted_and_html_e
     for number, calls in ((2, 40), (3, 20)):
         world.execute(world.connect(number), *["SELECT v FROM t WHERE k = 99 AND v <> 'secret'"] * calls)
     world.wait(1)
-    assert re.search(r"Hot ranges.*?share / 4 \| /t/t_pkey/66 \| t \|", world.text("ranges"))
+    assert re.search(r"Hot ranges.*?share / 4 \| /t/t_pkey/66 \| t defaultdb.public \|", world.text("ranges"))
     ((size,),) = world.sql("SELECT pg_total_relation_size('t')")
     assert f"t | defaultdb.public | healthy | 3 | 100 | 0 B | {size / 1024:.3g} kB" in world.text("tables")
     statements = world.text("statements", sort="calls")
@@ -176,7 +177,9 @@ def test_contention_page_shows_a_wait_with_both_statements():
     world.at(2, "SET txndb.reader_yield_after = 100", "BEGIN", 'TABLE "<b>"')
     world.at(3, 'DELETE FROM "<b>"')
     world.wait(1)
-    assert '<b> | DELETE FROM "<b>" | TABLE "<b>" | 10' in world.text("contention", sort="aborts")
+    assert '<b> defaultdb.public | DELETE FROM "<b>" | TABLE "<b>" | 10' in world.text(
+        "contention", sort="aborts"
+    )
 
 
 def test_replication_page_and_metrics_show_slots_and_subscriptions():
@@ -258,3 +261,16 @@ def test_sessions_page_shows_how_far_an_index_build_is():
         lambda: re.search(r"CONCURRENTLY.* \| \d+ of about \d+ rows", world.text("sessions")), step_s=0.5
     )
     world.finish(building)
+
+
+def test_dropped_database_is_named_as_such():
+    world = ConsoleWorld(ranges=1, rebalance=False)
+    world.node(1).sql.services.statements.count(0, 4711, "TABLE gone", None, 1, failed=False)
+    assert "| 4711 (dropped) |" in world.text("statements", search="gone")
+
+
+def test_sessions_page_says_that_a_node_has_not_answered():
+    world = ConsoleWorld(ranges=1, rebalance=False)
+    world.hosts[2].incarnation.pause()
+    for page in ("sessions", "memory"):
+        assert "Missing: the sessions of" in world.text(page, 3.1)

@@ -80,3 +80,13 @@ def test_jobs_page_shows_the_last_outcome_of_each_job_of_pg_cron(world):
         world, r"<b> \| succeeded \| SELECT \? \|.*broken \| failed \| [^|]*does not exist.*never \| – \|"
     )
     assert "<b>" not in world.html("jobs").partition("<main>")[2]
+
+
+def test_failures_of_a_job_of_pg_cron_stay_after_a_success(world):
+    world.at(
+        2,
+        "CREATE EXTENSION pg_cron",
+        "CREATE SEQUENCE runs",
+        "SELECT cron.schedule('flaky', '1 seconds', $$SELECT 1 / (nextval('runs') / 3)$$)",
+    )
+    wait_for_page(world, r"flaky \| succeeded \| [^|]*2 recent runs failed, last at [^|]*division by zero")

@@ -57,7 +57,9 @@ def check_activity_pages(browser, cluster, home):
         press(browser, Keys.TAB, Keys.TAB, Keys.ENTER)
         wait_for_text(browser, f"{HTML_INJECTION}\tdefaultdb.public")
         browser.execute_script("document.querySelector('td a').click()")
-        wait_for_text(browser, f"Ranges of {HTML_INJECTION} (2)", f"_pkey/{HTML_INJECTION}", "1, 2, 3")
+        wait_for_text(
+            browser, f"Ranges of defaultdb.public.{HTML_INJECTION} (2)", f"_pkey/{HTML_INJECTION}", "1, 2, 3"
+        )
         with psycopg.connect(cluster.nodes[1].url, application_name=HTML_INJECTION) as holder:
             holder.execute(f'DELETE FROM "{HTML_INJECTION}"')
             pool.submit(conn.execute, f"DELETE FROM \"{HTML_INJECTION}\" WHERE k = 'z'")
@@ -83,7 +85,7 @@ def check_activity_pages(browser, cluster, home):
         wait_for_text(browser, text)
     with psycopg.connect(cluster.nodes[1].url, autocommit=True, options="-c txndb.columnar=on") as conn:
         conn.execute(f'SELECT count(*) FROM "{HTML_INJECTION}"')
-    wait_for_text(browser, f"{HTML_INJECTION}\t{cluster.nodes[1].info.node}\tready", "100%")
+    wait_for_text(browser, f"{HTML_INJECTION} defaultdb.public\t{cluster.nodes[1].info.node}\tready", "100%")
 
 
 @pytest.mark.breadth(
@@ -106,6 +108,7 @@ def test_console_shows_cluster_activity_and_the_loss_of_two_nodes(browser, tmp_p
         assert len(colours) == 2
         ActionChains(browser).move_to_element(browser.find_element("css selector", ".plot")).perform()
         assert re.fullmatch(r"\d\d:\d\d:\d\d", browser.execute_script(POINTED_TIME))
+        browser.find_element("id", "live").click()
         browser.get(home)
         check_activity_pages(browser, cluster, home)
         assert browser.get_log("browser") == []
@@ -124,7 +127,7 @@ def test_console_shows_cluster_activity_and_the_loss_of_two_nodes(browser, tmp_p
 @pytest.mark.breadth(
     reason="It needs a browser and a real node, and the gate has cheaper tests of the history."
 )
-def test_statements_are_found_after_a_restart_and_typing_holds_back_the_refresh(browser, tmp_path):
+def test_statements_are_found_after_a_restart_and_typing_survives_the_refresh(browser, tmp_path):
     with LocalCluster(tmp_path, 1) as cluster:
         (node,) = cluster.nodes
         with psycopg.connect(node.url, autocommit=True) as conn:
@@ -136,15 +139,84 @@ def test_statements_are_found_after_a_restart_and_typing_holds_back_the_refresh(
         browser.get(f"http://{node.info.http}/statements?window=7d")
         wait_for_text(browser, "unrelated")
         browser.execute_script("document.getElementById('search').focus()")
-        press(browser, HTML_INJECTION.upper())
+        press(browser, HTML_INJECTION.upper()[1:], Keys.HOME)
         browser.execute_script("return refresh()")
-        press(browser, Keys.ENTER)
+        press(browser, "<", Keys.ENTER)
         wait_for_text(browser, "Statements of all nodes (1)", HTML_INJECTION)
-        assert "window=7d" in browser.current_url
+        assert "window=7d" in browser.current_url and "search=%3CIMG" in browser.current_url
         assert "unreadable page charts-3600s.0" in node.log_path.read_text()
         browser.get(
             "about:blank"
         )  # The page would go on refreshing, and leave errors in the shared browser's log.
+
+
+@pytest.fixture(scope="module")
+def node_with_long_names(tmp_path_factory):
+    with LocalCluster(tmp_path_factory.mktemp("names"), 1) as cluster:
+        (node,) = cluster.nodes
+        role, schema, table = (letter * 63 for letter in "rst")
+        with psycopg.connect(node.url, autocommit=True) as conn:
+            conn.execute(f"CREATE ROLE {role} SUPERUSER LOGIN; CREATE SCHEMA {schema}")
+            conn.execute(f"CREATE TABLE {schema}.{table} (k int PRIMARY KEY)")
+            conn.execute(f"ALTER TABLE {schema}.{table} SPLIT AT VALUES (1)")
+        with psycopg.connect(node.url, user=role, application_name="a" * 63):
+            yield node
+
+
+@pytest.fixture
+def open_page(browser, node_with_long_names):
+    """Return a function that opens a page of the console."""
+    yield lambda page: browser.get(f"http://{node_with_long_names.info.http}/{page}")
+    browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
+    browser.get("about:blank")
+
+
+@pytest.mark.parametrize(
+    ("width", "page", "column"),
+    [
+        (1280, "ranges", "applied"),
+        (1280, "tables", "size"),
+        (1280, "sessions", "last statement"),
+        (420, "ranges", "state"),
+        (420, "tables", "state"),
+    ],
+)
+def test_long_names_leave_the_other_columns_in_view(browser, open_page, width, page, column):
+    metrics = {"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": False}
+    browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", metrics)
+    open_page(page)
+    wait_for_text(browser, "r" * 63 if page == "sessions" else "t" * 63)
+    right_edge = """
+        const head = [...document.querySelectorAll("th")].findLast((one) => one.textContent === arguments[0]);
+        const text = new Range();
+        text.selectNodeContents(head);
+        return text.getBoundingClientRect().right;
+    """
+    assert browser.execute_script(right_edge, column) < width - 24
+
+
+def test_page_says_when_it_is_paused_and_keeps_the_focus_when_it_is_not(browser, open_page):
+    def is_refreshed():
+        return browser.execute_script(
+            "const old = document.querySelector('h1'); return refresh().then(() => !old.isConnected)"
+        )
+
+    open_page("tables")
+    browser.execute_script("document.querySelector('td a').focus()")
+    assert is_refreshed() and browser.switch_to.active_element.text == "t" * 63
+    browser.execute_script("getSelection().selectAllChildren(document.querySelector('h1'))")
+    wait_for_text(browser, "Paused, because text is selected")
+    assert not is_refreshed()
+    browser.execute_script("getSelection().empty()")
+    browser.find_element("id", "live").click()
+    browser.find_element("id", "sort-rows").click()
+    wait_for_text(browser, "Paused, because auto-refresh is off")
+    assert "sort=rows" in browser.current_url and not is_refreshed()
+    browser.find_element("id", "live").click()
+    assert not browser.find_element("id", "paused").is_displayed()
+    open_page("statements")
+    browser.execute_script("document.getElementById('search').focus()")
+    assert is_refreshed() and browser.switch_to.active_element.get_attribute("id") == "search"
 
 
 @pytest.mark.breadth(reason="It runs a long simulation twice, for a page that only developers see.")

@@ -51,7 +51,9 @@ class ClusterContention:
         node.member_calls.answer(_TEXTS, list[int], self._on_texts)
 
     async def _on_counts(self, _: bool) -> list[tuple[Conflict, ConflictCounts]]:
-        return self._node.contention.recent()
+        holders = filter(None, (replica.leaseholder for replica in self._node.store.active.leaders_in_use()))
+        waits = (waiter.counted for holder in holders for waiter in holder.locks.waiters())
+        return self._node.contention.recent(filter(None, waits))
 
     async def _on_texts(self, statement_ids: list[int]) -> list[StatementKey]:
         wanted = set(statement_ids)

@@ -7,7 +7,8 @@ from collections.abc import Iterable
 from typing import Final
 
 from txndb.cluster.node import Node
-from txndb.console.markup import Html, state, table, tag
+from txndb.console.lock_waits import lock_wait_table, missing_sessions, session_state
+from txndb.console.markup import Html, table, tag
 from txndb.console.peers import ask_all
 from txndb.console.query import ROWS, Query
 from txndb.console.units import duration, size
@@ -16,7 +17,6 @@ from txndb.sql.catalog.activity import SessionState
 
 _LOG: Final = "console log"
 _WORKING_KINDS: Final = tuple(MemoryKind)
-_SESSION_STATES: Final = {"active": "busy", "idle": "quiet"}
 
 
 class ActivityPages:
@@ -32,38 +32,24 @@ class ActivityPages:
     async def sessions(self, query: Query) -> object:
         survey = await self._node.sql.services.sessions.survey()
         now_us = self._node.env.time.wall_us()
-        by_pid = {one.process_id: one for one in survey.sessions}
-        pairs = [(pid, other) for pid, others in survey.blocking().items() for other in others]
-        awaiting_metadata = {wait.attempt for wait in survey.metadata_waits}
-        waits = [
-            (
-                pid,
-                tag("code", by_pid[pid].query),
-                duration(now_us - by_pid[pid].query_us),
-                _lock_kind(by_pid[pid], awaiting_metadata),
-                other,
-                _session_state(by_pid[other].state),
-            )
-            for pid, other in pairs[:ROWS]
-        ]
         shown, pages = query.paginate(sorted(survey.sessions, key=lambda one: one.transaction_us or now_us))
         rows = [
             (
                 one.process_id,
                 f"{one.user}@{one.database}",
                 one.application,
-                _session_state(one.state),
+                session_state(one.state),
                 duration(max(0, now_us - one.transaction_us)) if one.transaction_us else "–",
                 tag("code", one.query),
             )
             for one in shown
         ]
-        wait_heads = ">pid", "*statement", ">running for", "lock", ">blocked by", "which is"
         heads = ">pid", "user", "application", "state", ">transaction age", "*last statement"
-        title = f"Sessions of all nodes ({len(by_pid):,})"
+        title = f"Sessions of all nodes ({len(survey.sessions):,})"
         note = "The oldest transaction comes first."
         return (
-            table("Lock waits", wait_heads, waits, "No session is waiting for a lock."),
+            missing_sessions(self._node, survey),
+            lock_wait_table(survey, now_us),
             _long_work(survey.sessions, now_us),
             table(title, heads, rows, "No client is connected.", note=note),
             pages,
@@ -91,6 +77,7 @@ class ActivityPages:
         heads = ">node", "kind", ">size", ">can spill", ">pid", "user", "*last statement"
         note = "The program and the caches have fixed shares. Statements and transactions use the rest."
         return (
+            missing_sessions(self._node, survey),
             table("Budgets", (">node", ">total", *(f">{part}" for part in parts)), budgets, note=note),
             table("Largest consumers", heads, consumers, "No statement or transaction holds memory."),
             pages,
@@ -120,16 +107,6 @@ class ActivityPages:
             table("Recent events", ("time (UTC)", ">node", "*message"), rows),
             pages,
         )
-
-
-def _session_state(text: str) -> Html:
-    return state(text, _SESSION_STATES.get(text, "warning"))
-
-
-def _lock_kind(waiter: SessionState, awaiting_metadata: set[bytes]) -> str:
-    if waiter.attempt in awaiting_metadata:
-        return "metadata"
-    return "row" if waiter.wants is None else "advisory"
 
 
 def _long_work(sessions: Iterable[SessionState], now_us: int) -> Html:

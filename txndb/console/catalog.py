@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from txndb.cluster.node import Node
 from txndb.console.background import BackgroundRead
+from txndb.console.markup import Html, tag
 from txndb.errors import best_effort
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
@@ -83,4 +84,23 @@ def stored_tables(catalog: Catalog) -> list[TableDesc]:
 
 def name_of(catalog: Catalog, object_id: int) -> str:
     """Return the name of a database, a schema or a table, or its id if the catalog does not have it."""
-    return getattr(catalog.by_id(object_id), "name", str(object_id))
+    return getattr(
+        catalog.by_id(object_id), "name", f"{object_id} (dropped)" if catalog.version else str(object_id)
+    )
+
+
+def schema_of(catalog: Catalog, table: TableDesc) -> str:
+    """Return the names of a table's database and schema."""
+    return f"{name_of(catalog, table.database_id)}.{name_of(catalog, table.schema_id)}"
+
+
+def table_name(catalog: Catalog, table_id: int) -> object:
+    """Name a table with a link to its ranges, followed by its database and schema."""
+    table = catalog.by_id(table_id)
+    if not isinstance(table, TableDesc):
+        return name_of(catalog, table_id)
+    return table_link(table), " ", tag("small", schema_of(catalog, table))
+
+
+def table_link(table: TableDesc) -> Html:
+    return tag("a", table.name, href=f"/ranges?table={table.id}")

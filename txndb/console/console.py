@@ -94,7 +94,8 @@ class Console:
         )
         head = tag("link", rel="stylesheet", href="/console.css"), tag("script", src="/console.js", defer="")
         stale = tag("p", _STALE, id="silent", class_="trouble", role="alert", hidden="")
-        return document(f"{name.title()} · txndb", head, _header(name), stale, main)
+        paused = tag("p", id="paused", role="status", hidden="")
+        return document(f"{name.title()} · txndb", head, _header(name), stale, paused, main)
 
 
 def _header(current: str) -> Html:

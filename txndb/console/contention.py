@@ -1,12 +1,14 @@
-"""The web console's page of recent lock waits and aborts."""
+"""The web console's page of present and recent lock waits and aborts."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import Final
 
 from txndb.cluster.node import Node
-from txndb.console.catalog import CatalogReader, name_of
+from txndb.console.catalog import CatalogReader, table_name
+from txndb.console.lock_waits import lock_wait_table
 from txndb.console.markup import Html, state, table, tag
 from txndb.console.peers import Answers, members_of, reachable
 from txndb.console.query import Query
@@ -37,7 +39,11 @@ class ContentionPage:
 
     async def page(self, query: Query) -> object:
         node = self._node
-        entries, answered = await node.sql.contention.collect([member.node for member in reachable(node)])
+        # Asking one after the other would wait twice for a node that has just stopped.
+        (entries, answered), survey = await asyncio.gather(
+            node.sql.contention.collect([member.node for member in reachable(node)]),
+            node.sql.services.sessions.survey(),
+        )
         catalog = await self._reader.catalog()
         now_us = node.env.time.wall_us()
         order = _ORDERS[query.choice("sort", _ORDERS)]
@@ -46,7 +52,7 @@ class ContentionPage:
         )
         rows = [
             (
-                name_of(catalog, table_id),
+                table_name(catalog, table_id),
                 _statement(waiting),
                 _statement(blocking),
                 duration(counts.wait_us),
@@ -63,11 +69,16 @@ class ContentionPage:
             f"Recent lock waits and aborts ({len(entries):,})",
             ("table", "*waiting statement", "*blocking statement", *(f">{name}" for name in _ORDERS)),
             rows,
-            "No statement has waited for a lock in the last hour.",
+            "No statement has waited for a row in the last hour.",
             note=_NOTE,
             links=query.sort_links(_ORDERS),
         )
-        return answers.notice("lock waits"), tag("div", pairs, class_="pairs"), pages
+        return (
+            answers.notice("lock waits"),
+            lock_wait_table(survey, now_us),
+            tag("div", pairs, class_="pairs"),
+            pages,
+        )
 
 
 def _statement(statement: StatementKey | None) -> Html:

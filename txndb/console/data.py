@@ -11,7 +11,15 @@ from txndb.cluster.columnar.copies import CopyReport, CopyState
 from txndb.cluster.node import Node
 from txndb.cluster.placement.inventory import ReplicaReport, collect_inventories, ranges_of
 from txndb.cluster.placement.load_splits import ADVICE
-from txndb.console.catalog import CatalogReader, TableSize, name_of, stored_tables
+from txndb.console.catalog import (
+    CatalogReader,
+    TableSize,
+    name_of,
+    schema_of,
+    stored_tables,
+    table_link,
+    table_name,
+)
 from txndb.console.markup import Html, progress_bar, share_bar, state, table, tag
 from txndb.console.query import Query
 from txndb.console.stages import stages_drawing
@@ -83,11 +91,7 @@ def _ranges_of_table(ranges: Sequence[_Range], table: TableDesc) -> Sequence[_Ra
     return [ranges[place] for place in sorted(places)]
 
 
-def _table_link(one: TableDesc) -> Html:
-    return tag("a", one.name, href=f"/ranges?table={one.id}")
-
-
-def _contents(tables: Sequence[TableDesc], one: RangeDescriptor) -> list[object]:
+def _contents(catalog: Catalog, tables: Sequence[TableDesc], one: RangeDescriptor) -> list[object]:
     """Name the tables whose keys a range covers."""
     first = bisect_right(tables, one.start, key=lambda table: prefix_end(table_prefix(table.id)))
     end = bisect_left(tables, one.end, key=lambda table: table_prefix(table.id))
@@ -95,7 +99,7 @@ def _contents(tables: Sequence[TableDesc], one: RangeDescriptor) -> list[object]
         tables = [table for table in tables if table.group and table.group.id == group[0]]
         first, end = 0, len(tables)
     names: list[object] = ["the catalog"] * (one.start < TABLES)
-    names += map(_table_link, tables[first : min(end, first + _TABLES_NAMED)])
+    names += (table_name(catalog, table.id) for table in tables[first : min(end, first + _TABLES_NAMED)])
     if end - first > _TABLES_NAMED:
         names.append(f"{end - first - _TABLES_NAMED:,} more")
     return [(", " * bool(at), name) for at, name in enumerate(names)] or ["–"]
@@ -147,8 +151,8 @@ class DataPages:
         largest = max(map(sum, sizes.values()), default=0)
         rows = [
             (
-                _table_link(one.descriptor),
-                f"{name_of(catalog, one.descriptor.database_id)}.{name_of(catalog, one.descriptor.schema_id)}",
+                table_link(one.descriptor),
+                schema_of(catalog, one.descriptor),
                 state(*_HEALTH[min((part.health for part in one.ranges), default=2)]),
                 f"{len(one.ranges):,}",
                 f"{max(one.rows, 0):,}",
@@ -171,9 +175,10 @@ class DataPages:
         if table_id := query.number("table"):
             chosen = catalog.by_id(table_id)
             ranges: Sequence[_Range] = []
-            if isinstance(chosen, TableDesc):
-                ranges = _ranges_of_table(await self._ranges(chosen.key_spans), chosen)
             title = f"Ranges of {name_of(catalog, table_id)}"
+            if isinstance(chosen, TableDesc):
+                title = f"Ranges of {schema_of(catalog, chosen)}.{chosen.name}"
+                ranges = _ranges_of_table(await self._ranges(chosen.key_spans), chosen)
             back = tag("p", tag("a", "Show the ranges of all tables", href="/ranges"), class_="controls")
         else:
             ranges = await self._ranges()
@@ -183,7 +188,7 @@ class DataPages:
             (
                 one.descriptor.range_id,
                 _start_key(catalog, one.descriptor),
-                _contents(tables, one.descriptor),
+                _contents(catalog, tables, one.descriptor),
                 state(*_HEALTH[one.health]),
                 [
                     (
@@ -210,7 +215,7 @@ class DataPages:
             (
                 one.descriptor.range_id,
                 _start_key(catalog, one.descriptor),
-                _contents(tables, one.descriptor),
+                _contents(catalog, tables, one.descriptor),
                 _leader_cells(one.leader)[0],
                 _core_share(one.processor_us),
                 f"{one.load:,}",
@@ -268,7 +273,7 @@ def _leader_cells(leader: ReplicaReport | None) -> tuple[object, ...]:
 
 
 def _copy_row(catalog: Catalog, copy: CopyReport) -> tuple[object, ...]:
-    name = name_of(catalog, copy.table_id)
+    name = table_name(catalog, copy.table_id)
     label = state(
         copy.state.value, {CopyState.READY: "good", CopyState.DROPPED: "bad"}.get(copy.state, "busy")
     )

@@ -6,17 +6,19 @@ its process, and the cluster's totals for the past do not shrink when it dies.
 
 A sample holds a histogram of statement durations rather than percentiles, because only histograms can be added.
 
-Statement statistics stay on their node. They are collected once a minute, and the changed pages of all rings
+Statement statistics and plans stay on their node. They are collected once a minute, and the changed pages of all rings
 (`txndb.console.rings`) are then saved, if the node has a data directory.
 """
 
 from __future__ import annotations
 
 import asyncio
+import re
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from itertools import accumulate, groupby, zip_longest
+from operator import mul
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -24,8 +26,10 @@ import msgspec
 from txndb.cluster.machines import machine_of_member
 from txndb.cluster.node import Node
 from txndb.console.peers import reachable
+from txndb.console.plans import PlanHistory
 from txndb.console.rings import Files, Layout, Ring, RingSaver
 from txndb.primitives.ids import NodeId
+from txndb.sql.session.shared.redaction import fingerprint
 from txndb.sql.session.shared.statement_stats import BOUNDS_US
 from txndb.sql.session.shared.statement_usage import Workload
 from txndb.txn.gather import gather
@@ -63,7 +67,7 @@ _GAUGES: Final = ("process_resident_memory_bytes", "txndb_sql_connections", "txn
 
 class Sample(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A node's metrics over the interval of `seconds` that ends at `end_us`. Memory, connections and leases are
-    gauges read at the end of the interval.
+    gauges, which are read every five seconds and averaged over the interval.
     """
 
     end_us: int
@@ -142,11 +146,11 @@ def percentile_us(histogram: Sequence[int], share: float) -> float | None:
 
 
 def _combine(samples: Iterable[Sample], end_us: int) -> Sample:
-    """Combine consecutive samples of one node. Counters and histograms are summed, and gauges take their last value."""
+    """Combine consecutive samples of one node. Counters and histograms are summed, and gauges are averaged."""
     _, seconds, durations, *columns = zip(*map(msgspec.structs.astuple, samples), strict=True)
     counters = columns[: len(_COUNTERS)]
     gauges = columns[len(_COUNTERS) :]
-    values = (*map(sum, counters), *(column[-1] for column in gauges))
+    values = (*map(sum, counters), *(sum(map(mul, column, seconds)) / sum(seconds) for column in gauges))
     return Sample(end_us, sum(seconds), add_histograms(durations), *values)
 
 
@@ -154,6 +158,11 @@ def resample(samples: Iterable[Sample], window: Window) -> list[Sample]:
     """Downsample one node's metrics to at most one sample per chart interval of `window`."""
     groups = groupby(samples, lambda sample: _round_up(sample.end_us, window.step_us))
     return [_combine(group, end_us) for end_us, group in groups if end_us in window.ends_us]
+
+
+def _comparable(text: str) -> str:
+    """Return a statement's text without what a search ignores: its case, and the signs and numbers of parameters."""
+    return re.sub(r"-?\$[0-9]+", "$", text.casefold())
 
 
 def _latency_totals(metrics: dict[str, float]) -> tuple[float, float]:
@@ -183,7 +192,13 @@ class History:
             )
             for layout in WORKLOAD_LAYOUTS
         }
-        rings: list[Ring[Any]] = [*self._sample_rings.values(), *self._workload_rings.values()]
+        self.plans = PlanHistory(self._statements)
+        self.latest_sample: Sample | None = None
+        rings: list[Ring[Any]] = [
+            *self._sample_rings.values(),
+            *self._workload_rings.values(),
+            self.plans.ring,
+        ]
         self._saver = None if files is None else RingSaver(rings, files, self._statements.log)
         self._loaded = asyncio.Event()
         self._latency_totals: deque[tuple[float, float]] = deque([(0.0, 0.0)], maxlen=_RECENT_SAMPLES)
@@ -209,15 +224,22 @@ class History:
         return by_node
 
     async def read_workload(self, period: Period, search: str) -> Workload:
-        """Return this node's lock waits in a period, and its statements whose texts contain `search` in any case."""
+        """Return this node's lock waits in a period, and its statements whose texts contain `search` in any case.
+
+        A constant in `search` matches any parameter.
+        """
         await self._loaded.wait()
         self._collect_statements(self._node.env.time.wall_us())
-        search = search.casefold()
+        wanted = [_comparable(search)]
+        if (without_constants := _comparable(fingerprint(search))).strip("$"):
+            wanted.append(without_constants)
         total = Workload()
         ring = self._workload_rings.get(period.page_us)
         for page in () if ring is None else ring.pages(period.start_us, period.end_us):
             matching = {
-                key: usage for key, usage in page.usages.items() if search in usage.key.text.casefold()
+                key: usage
+                for key, usage in page.usages.items()
+                if not search or any(map(_comparable(usage.key.text).__contains__, wanted))
             }
             total.add(Workload(matching, page.lock_waits_us, page.omitted_calls))
             total.trim(_STATEMENTS_PER_ANSWER_MAX)
@@ -229,6 +251,11 @@ class History:
         if self._saver is not None:
             await self._loaded.wait()
             self._collect_statements(self._node.env.time.wall_us())
+            await self._save_with_plans()
+
+    async def _save_with_plans(self) -> None:
+        await self.plans.collect(self._node.env.time.wall_us())
+        if self._saver is not None:
             await self._saver.save()
 
     def _collect_statements(self, at_us: int) -> None:
@@ -292,11 +319,12 @@ class History:
                 *(float(metrics.get(name, 0) - before[2].get(name, 0)) for name in _COUNTERS),
                 *(float(metrics.get(name, 0)) for name in _GAUGES),
             )
+            self.latest_sample = sample
             if sample.end_us // _SAVE_EVERY_US != saved_us // _SAVE_EVERY_US:
                 saved_us = sample.end_us
                 self._collect_statements(sample.end_us - 1)
-                if self._saver is not None and not self._saver.is_saving:
-                    node.spawn(self._saver.save(), "saving of the console history")
+                if self._saver is None or not self._saver.is_saving:
+                    node.spawn(self._save_with_plans(), "saving of the console history")
             keepers = (node.node, *self._copy_holders())
             await gather([node.member_calls.ask(one, _KEEP, (node.node, sample), bool) for one in keepers])
 

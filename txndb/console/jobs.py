@@ -9,13 +9,13 @@ from txndb.cluster.node import Node
 from txndb.console.background import BackgroundRead
 from txndb.console.markup import Html, progress_bar, state, table, tag
 from txndb.console.query import ROWS, Query
-from txndb.console.units import age, duration, utc
+from txndb.console.units import age, counted, duration, utc
 from txndb.sql.cron_scheduler import read_summaries
 from txndb.sql.jobs.records import FINISHED_KEPT_US, JobRecord, Status, read_jobs
 from txndb.sql.jobs.schedule_health import ScheduleHealth, ScheduleState
 from txndb.sql.jobs.schedules import read_schedules
 from txndb.sql.session.shared.redaction import for_log
-from txndb.sql.workers.cron_tables import JobSummary
+from txndb.sql.workers.cron_tables import RECENT_RUNS, JobSummary
 from txndb.txn.gather import gather
 
 _STALE_US: Final = 5_000_000
@@ -77,7 +77,10 @@ class JobsPage:
             f"The first {ROWS} jobs of pg_cron" if len(self._cron_jobs) == ROWS else "Jobs of pg_cron",
             (">job", "name", "last outcome", "*command", "schedule", "database", "user", "last run (UTC)"),
             [_cron_row(database, job) for database, job in self._cron_jobs],
-            note=f"These jobs were last read at {utc(self._cron_read_us)} UTC." if is_stale else "",
+            note=(
+                f"Failures are counted among each job's last {RECENT_RUNS} runs.",
+                f" These jobs were last read at {utc(self._cron_read_us)} UTC." if is_stale else "",
+            ),
         )
 
     async def page(self, query: Query) -> object:
@@ -129,12 +132,20 @@ def _cron_row(database: str, job: JobSummary) -> tuple[object, ...]:
         job.id,
         job.name or "–",
         state(job.status, "bad" if has_failed else "good") if job.status else "–",
-        (tag("code", command), tag("div", job.message or "", class_="bad") if has_failed else ""),
+        (tag("code", command), _cron_failures(job)),
         (job.schedule, "" if job.is_active else (" ", state("inactive", "warning"))),
         database,
         job.username,
         "–" if job.started_us is None else utc(job.started_us),
     )
+
+
+def _cron_failures(job: JobSummary) -> Html:
+    if not job.failure_count:
+        return Html()
+    when = "" if job.failed_us is None else f", last at {utc(job.failed_us)}"
+    text = f"{counted(job.failure_count, 'recent run')} failed{when}: {job.failure_message or ''}"
+    return tag("div", text, class_="bad" if job.status == "failed" else "warning")
 
 
 def _identity(job: JobRecord, detail: object) -> tuple[object, ...]:

@@ -52,6 +52,11 @@ def progress_bar(share: float) -> Html:
     return tag("label", tag("progress", value=share), f" {share:.0%}")
 
 
+def _cell(content: object, kind: str | None) -> Html:
+    """Build a cell. Plain text gets a box of limited width, so that a long name cannot push other columns away."""
+    return tag("td", content if kind else tag("span", content, class_="text"), class_=kind)
+
+
 def table(
     title: str,
     heads: Sequence[str],
@@ -66,16 +71,13 @@ def table(
     In `heads`, a leading ">" marks a numeric column, and a leading "*" the column that takes the spare width. `links`
     maps column names to the links that replace their headings, and `note` is an explanation shown above the table.
     """
-    kinds = [{">": "number", "*": "wide"}.get(head[:1]) for head in heads]
+    kinds = [{">": "number", "*": "wide", "": "drawing"}.get(head[:1]) for head in heads]
     names = [head.lstrip(">*") for head in heads]
     top = [
         tag("th", (links or {}).get(name, name), scope="col", class_=kind)
         for name, kind in zip(names, kinds, strict=True)
     ]
-    body = [
-        tag("tr", [tag("td", cell, class_=kind) for cell, kind in zip(row, kinds, strict=True)])
-        for row in rows
-    ]
+    body = [tag("tr", [_cell(cell, kind) for cell, kind in zip(row, kinds, strict=True)]) for row in rows]
     shown = tag("div", tag("table", tag("thead", tag("tr", top)), tag("tbody", body)), class_="scroll")
     return tag(
         "section",

@@ -63,6 +63,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     clock_source: str = ""
     commit_wait_share: float | None = None
     warnings: list[str] = []
+    latest_sample: Sample | None = None
 
 
 class _Figure(NamedTuple):
@@ -78,7 +79,14 @@ class _Figure(NamedTuple):
 
 
 def _rate(amount: Callable[[Sample], float]) -> Callable[[Sequence[Sample]], float]:
-    return lambda samples: sum(amount(one) / one.seconds for one in samples)
+    """A node that ran for only a part of an interval adds only that part, because others took over its work."""
+    return lambda samples: sum(map(amount, samples)) / max(one.seconds for one in samples)
+
+
+def _level(gauge: Callable[[Sample], float]) -> Callable[[Sequence[Sample]], float]:
+    """Return the mean of a gauge's sum over the nodes, as a whole number."""
+    mean = _rate(lambda one: gauge(one) * one.seconds)
+    return lambda samples: round(mean(samples))
 
 
 def _latency(share: float) -> Callable[[Sequence[Sample]], float | None]:
@@ -96,10 +104,10 @@ _SQL_FIGURES: Final = (
 )
 _OTHER_FIGURES: Final = (
     _Figure("Failed statements", _PER_SECOND, _rate(lambda one: one.failed)),
-    _Figure("Leases", _NUMBER, lambda samples: sum(one.leases for one in samples), True),
+    _Figure("Leases", _NUMBER, _level(lambda one: one.leases), True),
     _Figure("Elections won", _NUMBER, lambda samples: sum(one.elections for one in samples), True),
     _Figure("CPU", (("% of a core", 0.01),), _CPU_SHARE),
-    _Figure("Memory", BYTES, lambda samples: sum(one.memory_bytes for one in samples)),
+    _Figure("Memory", BYTES, _level(lambda one: one.memory_bytes)),
     _Figure(
         "Traffic between nodes",
         tuple((f"{name}/s", scale) for name, scale in BYTES),
@@ -127,6 +135,7 @@ class Overview:
             uptime_us=node.env.time.monotonic_us() - self._started_us,
             is_stopping=node.placement.store_pool.stopping or not (why or metrics.get("txndb_serving", 1)),
             why_not_serving=why,
+            latest_sample=self._history.latest_sample,
             warnings=node.health.warnings(),
             connections=int(metrics.get("txndb_sql_connections", 0)),
             memory_bytes=int(metrics.get("process_resident_memory_bytes", 0)),
@@ -157,9 +166,7 @@ class Overview:
             tag("div", self._tiles(states, reports), class_="tiles"),
             tag("div", controls, class_="controls"),
             await _charts(_SQL_FIGURES, history, window, by_node=by_node),
-            self._nodes(
-                views, states, reports.by_node, {n: h.get(window.end_us) for n, h in history.items()}
-            ),
+            self._nodes(views, states, reports.by_node),
             await _charts(_OTHER_FIGURES, history, window, by_node=by_node),
         )
 
@@ -211,7 +218,6 @@ class Overview:
         views: Mapping[NodeId, NodeView],
         states: Mapping[NodeId, list[str]],
         reports: Mapping[NodeId, NodeReport],
-        latest: Mapping[NodeId, Sample | None],
     ) -> Html:
         node = self._node
         rows = []
@@ -221,7 +227,6 @@ class Overview:
             view = views[one]
             member = members.get(one)
             report = reports.get(one)
-            sample = latest.get(one)
             labels: list[object] = [(state(name, _STATES[name]), " ") for name in states[one]]
             if report is not None and report.why_not_serving:
                 labels.append(tag("small", report.why_not_serving))
@@ -232,7 +237,7 @@ class Overview:
             where = (member.address, " ", tag("small", member.locality)) if member else "–"
             held = f"{ranges.count_on({one}):,}", f"{view.leases:,}" if view.live else "–"
             load = ("–", "–")
-            if sample is not None and report is not None:
+            if report is not None and (sample := report.latest_sample) is not None:
                 load = figure(_STATEMENT_RATE([sample])), f"{_CPU_SHARE([sample]):.0%}"
             own = ("–", "–", "–")
             if report is not None:

@@ -10,7 +10,7 @@ from txndb.console.markup import Html, tag
 
 T = TypeVar("T")
 ROWS: Final = 100
-_TEXT_CHARS_MAX: Final = 200
+_TEXT_CHARS_MAX: Final = 4000
 
 
 class Query:

@@ -17,13 +17,8 @@ from txndb.console.units import counted, duration, utc
 from txndb.console.waterfall import SPANS_SHOWN, trace_drawing
 from txndb.primitives.ids import NodeId
 from txndb.sql.catalog.activity import StatementKey
-from txndb.sql.explain.describe import PlanDescriber
-from txndb.sql.explain.formats import Style, plan_lines
-from txndb.sql.plan.physical import Plan
-from txndb.sql.session.shared.redaction import for_log
 from txndb.sql.session.shared.statement_stats import TRACES_MAX
 from txndb.sql.session.shared.statement_usage import Usage, Workload
-from txndb.sql.types import DEFAULT_CONTEXT
 from txndb.txn.gather import gather
 from txndb.txn.tracing import StatementTrace
 
@@ -43,7 +38,7 @@ _WINDOWS: Final = {
 """The time windows, each as (label, length in seconds)."""
 _MINUTES: Final = "%Y-%m-%d %H:%M"
 _NOTE: Final = (
-    "Statements are timed until their first rows. Work is the total time less the waits for locks. Ranges are the mean "
+    "Statements are timed until their last row. Work is the total time less the waits for locks. Ranges are the mean "
     "of those in which a statement committed writes. Open a statement to see its whole text and its plan."
 )
 
@@ -134,13 +129,6 @@ def _choose_period(query: Query, now_us: int) -> tuple[Period, object]:
     )
 
 
-def _plan_text(plan: Plan) -> str:
-    lines = plan_lines(PlanDescriber(plan, DEFAULT_CONTEXT).tree(), Style(costs=False))
-    return "\n".join(line.removesuffix(line.lstrip()) + for_log(line) for line in lines).replace(
-        "  -> ", "  ->  "
-    )
-
-
 class StatementPages:
     """Renders the statement pages, and serves this node's statistics, plans and traces to other nodes."""
 
@@ -156,8 +144,8 @@ class StatementPages:
 
     async def _on_workload(self, question: tuple[Period, str]) -> _Report:
         workload = await self._history.read_workload(*question)
-        counted_stats = self._statements.by_key.values()
-        return _Report(workload, [stats.statement_id for stats in counted_stats if stats.plan is not None])
+        now_us = self._node.env.time.wall_us()
+        return _Report(workload, await self._history.plans.planned_among(workload.usages, now_us))
 
     async def _reports(self, query: Query) -> tuple[Answers[_Report], object]:
         """Ask all nodes for the chosen statements. Also return the controls that choose the time."""
@@ -166,12 +154,7 @@ class StatementPages:
         return await ask_all(self._node, _WORKLOAD, (period, search), _Report), controls
 
     async def _on_plans(self, keys: list[StatementKey]) -> list[str]:
-        texts = []
-        for key in keys:
-            stats = self._statements.by_key.get(key)
-            texts.append(_plan_text(stats.plan) if stats is not None and stats.plan is not None else "")
-            await asyncio.sleep(0)
-        return texts
+        return await self._history.plans.texts(keys, self._node.env.time.wall_us())
 
     async def _on_traces(self, _: bool) -> list[tuple[StatementTrace, int]]:
         traces = self._statements.traces

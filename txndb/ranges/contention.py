@@ -6,7 +6,8 @@ statement is not known. Nothing here affects which locks are granted.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
 from typing import Final, NamedTuple
 
 import msgspec
@@ -80,6 +81,17 @@ class LockOrigins(list[tuple[int, int, Sequence[bytes], bytes | None]]):
         return 0
 
 
+class OpenWait(NamedTuple):
+    """A wait that has begun at the monotonic time `start_us`, and counts in `log` when it ends."""
+
+    log: ContentionLog
+    conflict: Conflict
+    start_us: int
+
+    def end(self) -> None:
+        self.log.end_wait(self.conflict, self.start_us)
+
+
 class ContentionLog:
     """The conflicts that one node has seen most recently."""
 
@@ -91,10 +103,9 @@ class ContentionLog:
         """The durations of all waits that have ended since the node started."""
         self.on_wait_end: Callable[[int, int], None] = lambda statement_id, wait_us: None
 
-    def begin_wait(self, conflict: Conflict) -> int:
-        """Count a wait, and return its start for `end_wait`."""
+    def begin_wait(self, conflict: Conflict) -> OpenWait:
         self._renew(conflict).waits += 1
-        return self._time.monotonic_us()
+        return OpenWait(self, conflict, self._time.monotonic_us())
 
     def end_wait(self, conflict: Conflict, start_us: int) -> None:
         wait_us = self._time.monotonic_us() - start_us
@@ -119,8 +130,16 @@ class ContentionLog:
         self._counts[conflict] = counts
         return counts
 
-    def recent(self) -> list[tuple[Conflict, ConflictCounts]]:
-        oldest_us = self._time.wall_us() - REMEMBERED_US
-        return [
-            (conflict, counts) for conflict, counts in self._counts.items() if counts.last_us >= oldest_us
-        ]
+    def recent(self, open_waits: Iterable[OpenWait] = ()) -> list[tuple[Conflict, ConflictCounts]]:
+        """Return the counts of each conflict, and a further entry with the time so far of each wait under way."""
+        now_us = self._time.wall_us()
+        entries = [entry for entry in self._counts.items() if entry[1].last_us >= now_us - REMEMBERED_US]
+        for wait in islice(open_waits, CONFLICTS_MAX):
+            wait_us = self._time.monotonic_us() - wait.start_us
+            entries.append(
+                (
+                    wait.conflict,
+                    ConflictCounts(now_us - wait_us, now_us, wait_us=wait_us, longest_wait_us=wait_us),
+                )
+            )
+        return entries

@@ -35,7 +35,7 @@ from __future__ import annotations
 
 import enum
 from bisect import insort
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from operator import attrgetter
 from typing import Final
@@ -44,7 +44,7 @@ from txndb.encoding.keys import decode_table_prefix
 from txndb.errors import InternalError, LimitError, reasons
 from txndb.primitives.ids import RangeId, Timestamp, Token
 from txndb.ranges.api import DowngradeLocks, LockingRequest, Span, TxnMeta, Wounded, YieldPolicy
-from txndb.ranges.contention import Conflict, LockOrigins
+from txndb.ranges.contention import Conflict, LockOrigins, OpenWait
 from txndb.ranges.lock_epochs import NO_EPOCHS, is_issued_by, make_token
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item, ItemSet, items_conflict
 from txndb.ranges.lockqueue import Age as Age
@@ -271,7 +271,7 @@ class LockRequest:
 class Waiter(LockRequest):
     """A lock request that can wait in the queue. All of its times are monotonic."""
 
-    __slots__ = ("due_us", "grace_us", "keeps_place", "on_end", "parked", "probe_us", "since_us")
+    __slots__ = ("counted", "due_us", "grace_us", "keeps_place", "parked", "probe_us", "since_us")
 
     def __init__(
         self,
@@ -294,8 +294,8 @@ class Waiter(LockRequest):
         """When the grace period began."""
         self.probe_us = 0
         """When the request is next checked for a deadlock."""
-        self.on_end: Callable[[], None] | None = None
-        """Called when the request leaves the queue, to measure its wait."""
+        self.counted: OpenWait | None = None
+        """The wait as the contention log counts it. It ends when the request leaves the queue."""
 
 
 class LockTable:
@@ -435,8 +435,8 @@ class LockTable:
             self.queue.remove(waiter)
             self._by_key.remove(waiter)
             waiter.entry.waiters.remove(waiter)
-            if ends_wait and waiter.on_end is not None:
-                waiter.on_end()
+            if ends_wait and waiter.counted is not None:
+                waiter.counted.end()
 
     def are_unwanted(self, keys: list[bytes], mode: int) -> bool:
         """Whether a quick check shows that no entry holds these keys in a conflicting mode, or waits for them. It may

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import AsyncIterator, Callable, Container, Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
@@ -98,6 +98,8 @@ class LockWaits:
     """Whether this is DDL that holds the catalog's version row."""
     give_way: Callable[[], None] | None = None
     """Ends the present wait without an error, if the statement can do without that lock in a deadlock."""
+    timing_metadata_wait: Callable[[], AbstractContextManager[None]] = nullcontext
+    """Counts the time of a block as its statement's wait for the users of a table or another object."""
     request_count = 0
     pending_request = 0
     """The number of the unanswered lock request, or 0 if there is none."""

@@ -112,7 +112,8 @@ class LockRequests:
         lock.want(keys)
         lock.is_working = txn.waits.has_metadata_lock = txn.waits.requests_metadata_lock = True
         try:
-            is_granted = await self._wait_for_users(lock, lock_timeout_us, needs_all=needs_all)
+            with txn.waits.timing_metadata_wait():
+                is_granted = await self._wait_for_users(lock, lock_timeout_us, needs_all=needs_all)
             if is_granted:
                 lock.grant(keys)
             return is_granted

@@ -107,9 +107,10 @@ class Revoker:
             revocation.log_changes(version)
             not_before = lease.not_before
             rows = await revocation.read_rows(ddl)
-            lease_ends = await gather(
-                [self._end_lease(revocation, holder, row) for holder, row in rows.items()]
-            )
+            with ddl.waits.timing_metadata_wait():
+                lease_ends = await gather(
+                    [self._end_lease(revocation, holder, row) for holder, row in rows.items()]
+                )
         finally:
             self.waiting.remove(ddl.age)
         floor = max([not_before, *lease_ends])
@@ -176,9 +177,10 @@ class ObjectRevocation:
         """
         while True:
             rows = await self.read_rows(self._node.snapshot())
-            waited = await gather(
-                [self._wait_for_holder(holder, row, since_us) for holder, row in rows.items()]
-            )
+            with self._ddl.waits.timing_metadata_wait():
+                waited = await gather(
+                    [self._wait_for_holder(holder, row, since_us) for holder, row in rows.items()]
+                )
             if not any(waited):
                 return
 

@@ -111,10 +111,8 @@ class Locking:
             return True
         for waiter in entry.waiters:
             self.hurry(self._locks.holders(waiter))
-            if waiter.on_end is None and (conflict := self._locks.conflict_of(waiter)) is not None:
-                waiter.on_end = partial(
-                    self._contention.end_wait, conflict, self._contention.begin_wait(conflict)
-                )
+            if waiter.counted is None and (conflict := self._locks.conflict_of(waiter)) is not None:
+                waiter.counted = self._contention.begin_wait(conflict)
         for check_us in (self._deadlocks.on_wait(entry, now_us), due_us):
             if check_us:
                 self._waits.add_deadline(check_us)

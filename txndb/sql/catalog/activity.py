@@ -7,6 +7,7 @@ same instant. Times are microseconds since the Unix epoch.
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterator
 from hashlib import blake2b
 from typing import NamedTuple
 
@@ -218,22 +219,31 @@ class ClusterActivity(msgspec.Struct):
                 name, shared = one.wants
                 conflicting = dict.fromkeys(holders[name, False] + holders[name, not shared])
                 found[one.process_id] += [other for other in conflicting if other != one.process_id]
+        for process_id, blocker in self.catalog_waits():
+            if blocker not in found[process_id]:
+                found[process_id].append(blocker)
         return found
 
-    def waits(self) -> dict[int, list[int]]:
-        """Like `blocking`, but add the waits of DDL for the users of an object, and those for a catalog lease."""
-        waits = self.blocking()
+    def catalog_waits(self) -> Iterator[tuple[int, int]]:
+        """Yield the process ids of each waiter and its blocker, where committing DDL waits for a user of what it
+        changes, or a statement waits for such DDL to get a catalog lease.
+        """
         committing_ddl = {one.age: one.process_id for one in self.sessions if one.defining}
         catalog_lockers = [one for one in self.sessions if one.locks_catalog]
         for one in self.sessions:
             for age in dict.fromkeys((one.blocked_ddl_age, *one.blocked_ddl_ages)):
                 if age in committing_ddl:
-                    waits[committing_ddl[age]].append(one.process_id)
-            if one.awaits_catalog:  # An older transaction wounds the DDL instead (rule D6).
-                waits[one.process_id] += [
-                    ddl.process_id for ddl in catalog_lockers if not 0 < one.age <= ddl.age
-                ]
-        return waits
+                    yield committing_ddl[age], one.process_id
+            if one.awaits_catalog:
+                for ddl in catalog_lockers:
+                    if not 0 < one.age <= ddl.age:  # An older transaction wounds the DDL instead (rule D6).
+                        yield one.process_id, ddl.process_id
+
+    def awaiting_metadata(self) -> set[int]:
+        """Return the process ids of the sessions that wait for DDL, or whose DDL waits for others."""
+        owners = self.by_attempt()
+        waiters = {owners[wait.attempt].process_id for wait in self.metadata_waits if wait.attempt in owners}
+        return waiters | {process_id for process_id, _ in self.catalog_waits()}
 
     def deadlocked(self) -> list[int]:
         """Return the process ids of the sessions whose waits must fail in order to break all deadlocks.
@@ -245,7 +255,7 @@ class ClusterActivity(msgspec.Struct):
         """
         waits = replace(
             self, metadata_waits=[wait for wait in self.metadata_waits if not wait.is_request]
-        ).waits()
+        ).blocking()
         by_attempt = sorted(self.by_attempt().items(), reverse=True)
         candidates = [session.process_id for _, session in by_attempt if session.can_give_way]
         candidates += [one.process_id for _, one in by_attempt if one.changes_schema and one.asking]
@@ -264,7 +274,7 @@ class ClusterActivity(msgspec.Struct):
 
     def in_cycle_with(self, first: SessionState) -> list[SessionState]:
         """Return the sessions that `first` waits for and that wait for it, perhaps through others."""
-        waits = self.waits()
+        waits = self.blocking()
         waiters: dict[int, list[int]] = defaultdict(list)
         for process_id, blockers in waits.items():
             for blocker in blockers:

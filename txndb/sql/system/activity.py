@@ -28,7 +28,7 @@ def _may_watch(view: View, one: SessionState) -> bool:
 
 def pg_stat_activity(view: View) -> Iterator[Row]:
     blocking = view.info.survey.blocking()
-    awaiting_metadata = {wait.attempt for wait in view.info.survey.metadata_waits}
+    awaiting_metadata = view.info.survey.awaiting_metadata()
     for one in view.info.survey.sessions:
         known = _who(one) | {
             "usesysid": one.role_id,
@@ -43,7 +43,7 @@ def pg_stat_activity(view: View) -> Iterator[Row]:
             wait = ("Client", "ClientRead")
         elif one.is_queued:
             wait = ("LWLock", "Admission")
-        elif one.attempt in awaiting_metadata:
+        elif one.process_id in awaiting_metadata:
             wait = ("Lock", "relation")
         elif blocking[one.process_id]:
             wait = ("Lock", "tuple" if one.wants is None else "advisory")
@@ -108,6 +108,13 @@ def _metadata_locks(view: View, owners: dict[bytes, SessionState]) -> Iterator[R
         (wait.attempt, wait.object_id, "RowExclusiveLock" if wait.writes else "AccessShareLock", False)
         for wait in survey.metadata_waits
         if not wait.is_request
+    ]
+    # Committing DDL that waits for a serializable transaction has not requested its lock yet.
+    waiting = {process_id for process_id, _ in survey.catalog_waits()}
+    locks += [
+        (attempt, 0, "AccessExclusiveLock" if one.defining else "AccessShareLock", False)
+        for attempt, one in owners.items()
+        if one.process_id in waiting
     ]
     for attempt, object_id, mode, is_granted in dict.fromkeys(locks):
         found = view.catalog.descriptors.get(object_id)

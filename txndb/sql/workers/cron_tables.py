@@ -33,6 +33,26 @@ INTERRUPTED: Final = (
 )
 _COPIED: Final = "the run was in progress when a dump, backup or copy of this database was made"
 
+RECENT_RUNS: Final = 200
+_SUMMARIES: Final = """
+    SELECT j.jobid, jobname, schedule, j.command, j.username, active, latest.status, failures.count,
+        failure.return_message,
+        CASE WHEN latest.start_time BETWEEN '1970-01-01' AND '9999-01-01' THEN latest.start_time END,
+        CASE WHEN failure.start_time BETWEEN '1970-01-01' AND '9999-01-01' THEN failure.start_time END
+    FROM (SELECT * FROM cron.job ORDER BY jobid LIMIT $1::bigint) j
+    CROSS JOIN LATERAL (
+        SELECT max(runid) AS latest_id, count(*) FILTER (WHERE status = 'failed') AS count,
+            max(runid) FILTER (WHERE status = 'failed') AS failure_id
+        FROM (
+            SELECT runid, status FROM cron.job_run_details d WHERE d.jobid = j.jobid AND status <> 'running'
+            ORDER BY runid DESC LIMIT $2::bigint
+        ) recent
+    ) failures
+    LEFT JOIN cron.job_run_details latest ON latest.runid = failures.latest_id
+    LEFT JOIN cron.job_run_details failure ON failure.runid = failures.failure_id
+    ORDER BY j.jobid
+"""
+
 
 class CronJob(NamedTuple):
     """A row of cron.job, with its row of cron.job_schedule."""
@@ -58,7 +78,10 @@ class Outcome(NamedTuple):
 
 
 class JobSummary(NamedTuple):
-    """A row of cron.job, with its latest run that has ended. Without such a run, the last three fields are None."""
+    """A row of cron.job, with its latest run that has ended, and the failures among its last `RECENT_RUNS`.
+
+    The fields of a run that does not exist are None.
+    """
 
     id: int
     name: str | None
@@ -67,8 +90,10 @@ class JobSummary(NamedTuple):
     username: str
     is_active: bool
     status: str | None
-    message: str | None
+    failure_count: int
+    failure_message: str | None
     started_us: int | None
+    failed_us: int | None
 
 
 class CronTables:
@@ -103,16 +128,12 @@ class CronTables:
 
     async def summaries(self, count: int) -> list[JobSummary]:
         """Return the first jobs by id."""
-        rows = await self._query(
-            "SELECT j.jobid, jobname, schedule, j.command, j.username, active, status, return_message, "
-            "CASE WHEN start_time BETWEEN '1970-01-01' AND '9999-01-01' THEN start_time END "
-            "FROM (SELECT * FROM cron.job ORDER BY jobid LIMIT $1::bigint) j LEFT JOIN LATERAL "
-            "(SELECT status, return_message, start_time FROM cron.job_run_details d WHERE d.jobid = j.jobid "
-            "AND status <> 'running' ORDER BY runid DESC LIMIT 1) run ON true ORDER BY j.jobid",
-            count,
-        )
+        rows = await self._query(_SUMMARIES, count, RECENT_RUNS)
         return [
-            JobSummary._make((*row, None if start is None else start + UNIX_EPOCH_US)) for *row, start in rows
+            JobSummary._make(
+                (*row, *(None if time is None else time + UNIX_EPOCH_US for time in (started, failed)))
+            )
+            for *row, started, failed in rows
         ]
 
     async def read_job(self, job_id: int) -> CronJob | None:

@@ -459,6 +459,8 @@ class CatalogUse:
         assert self.txn is not None
         if self.locks is None:
             self.locks = SchemaLocks(self._services, self.txn)
+            if self.session is not None:
+                self.txn.waits.timing_metadata_wait = self.session.timing_lock_wait
         return self.locks
 
     def may_read_catalog(self) -> bool:

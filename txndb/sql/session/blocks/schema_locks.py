@@ -160,7 +160,7 @@ class SchemaLocks:
         if not self._txn.no_wound or self._txn.waits.policy:
             return False
         survey = await self._services.sessions.survey()
-        waits = survey.waits()
+        waits = survey.blocking()
         return any(
             session.changes_schema and session.state == "active" and not waits[session.process_id]
             for session in survey.sessions

@@ -152,7 +152,7 @@ class BackendStatus:
         """Return whether a session on any node is waiting for this one."""
         if not self._transactions.holds_locks():
             return False
-        waits = (await self._context.services.sessions.survey()).waits()
+        waits = (await self._context.services.sessions.survey()).blocking()
         return any(self.process_id in blockers for blockers in waits.values())
 
     def shared_snapshots(self) -> dict[str, int]:

@@ -64,7 +64,7 @@ def _warn(sessions: Sessions, stuck: Waits, survey: ClusterActivity, now_us: int
 def _idle_blockers(survey: ClusterActivity, process_id: int) -> Iterator[tuple[SessionState, SessionState]]:
     """Yield the idle sessions that a process waits for, directly or behind others, each after one that it blocks."""
     states = {state.process_id: state for state in survey.sessions}
-    waits = survey.waits()
+    waits = survey.blocking()
     reached = [process_id]
     for waiter_id in reached:  # The list grows during this breadth-first search.
         for blocker_id in waits.get(waiter_id, ()):

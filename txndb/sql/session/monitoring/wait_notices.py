@@ -101,7 +101,7 @@ def _notice_for_migration(attempt: bytes, survey: ClusterActivity) -> Notice | N
 def _idle_blockers(survey: ClusterActivity, now_us: int) -> dict[int, SessionState]:
     """Map process ids to an idle transaction that they wait for, directly or behind other waiting sessions."""
     waiters: dict[int, list[int]] = {session.process_id: [] for session in survey.sessions}
-    for process_id, blockers in survey.waits().items():
+    for process_id, blockers in survey.blocking().items():
         for blocker in blockers:
             waiters[blocker].append(process_id)
     causes: dict[int, SessionState] = {}

@@ -157,7 +157,7 @@ class Sessions:
         waiting = self._waiting
         survey = await self.survey()
         victims = survey.deadlocked()
-        blocking = survey.waits()
+        blocking = survey.blocking()
         for session, request in waiting.items():
             if session.process_id in victims and session.patient_wait() == request:
                 if request.give_way is not None:

@@ -1,6 +1,6 @@
 """Per-node statement statistics, for pg_stat_statements, the other statistics views and metrics.
 
-A statement's duration is measured until it returns its first rows, or until its COPY begins.
+A statement's duration is measured until its last row, or until the end of its COPY.
 """
 
 from __future__ import annotations
@@ -35,6 +35,10 @@ from txndb.txn.tracing import StatementTrace
 
 KINDS_MAX: Final = 500
 TEXT_CHARS: Final = 2000
+"""A longer text has its long lists shortened, and is cut here if it then still exceeds `WHOLE_TEXT_CHARS`."""
+WHOLE_TEXT_CHARS: Final = 16_000
+LONG_PLANS_MAX: Final = 32
+"""Only this many of the statements that are longer than `TEXT_CHARS` keep their plans, which may be large."""
 TRACES_MAX: Final = 20
 BOUNDS_US: Final = tuple(round(20 * 1.25**step) for step in range(86))
 """The bucket boundaries of the console's histogram of durations, from 20 µs to an hour."""
@@ -51,6 +55,7 @@ class StatementStats(msgspec.Struct):
     succeeded: _Counts = msgspec.field(default_factory=_Counts)
     failed: _Counts = msgspec.field(default_factory=_Counts)
     plan: Plan | None = None
+    """The plan of the latest execution, until the console's history has taken it."""
     statement_id: int = 0
     collected: Usage | None = None
     """The part of the counts that has already been added to a `Workload`."""
@@ -70,7 +75,7 @@ class StatementStats(msgspec.Struct):
 
 def _shortened(text: str) -> str:
     text = with_short_lists(text)
-    return text if len(text) <= TEXT_CHARS else text[:TEXT_CHARS] + "…"
+    return text if len(text) <= WHOLE_TEXT_CHARS else text[:TEXT_CHARS] + "…"
 
 
 def _describe_client(client: SessionInfo) -> str:
@@ -87,6 +92,8 @@ class Statements:
     def __init__(self, slow_us: int, wall_us: Callable[[], int] = int) -> None:
         self.by_key: dict[StatementKey, StatementStats] = {}
         self._by_raw_text: dict[tuple[int, int, str], StatementStats] = {}
+        self._long_plans: dict[int, StatementStats] = {}
+        """The long statements that may have plans, by id. The one that ran longest ago comes first."""
         self._latency = Histogram(BOUNDS_US)
         self.commit_latency = Histogram()
         self.traces: deque[StatementTrace] = deque(maxlen=TRACES_MAX)
@@ -127,12 +134,13 @@ class Statements:
         client: SessionInfo | None = None,
     ) -> StatementCounts:
         """Record `calls` executions of a statement, and return the counts to which their rows are to be added."""
-        if len(text) > TEXT_CHARS:
-            text = _shortened(text)
-            plan = None
-        raw_key = role_id, database_id, text
+        text_chars = len(text)
+        raw_key = role_id, database_id, text if text_chars <= TEXT_CHARS else _shortened(text)
         stats = self._by_raw_text.get(raw_key) or self._add_entry(raw_key)
-        stats.plan = plan
+        if text_chars <= TEXT_CHARS:
+            stats.plan = plan
+        elif text_chars <= WHOLE_TEXT_CHARS:
+            self._keep_long_plan(stats, plan)
         counts = stats.failed if failed else stats.succeeded
         counts.calls += calls
         counts.total_us += calls * spent_us
@@ -149,8 +157,16 @@ class Statements:
         if spent_us > self._slow_us:
             self._slow += 1
             names = "" if client is None else f" -- {_describe_client(client)}"
-            self.log(f"slow statement, {spent_us / 1e6:.3f} s: {for_log(text)}{names}")
+            self.log(f"slow statement, {spent_us / 1e6:.3f} s: {for_log(raw_key[2])}{names}")
         return counts
+
+    def _keep_long_plan(self, stats: StatementStats, plan: Plan | None) -> None:
+        long_plans = self._long_plans
+        long_plans.pop(stats.statement_id, None)
+        if len(long_plans) >= LONG_PLANS_MAX:
+            long_plans.pop(next(iter(long_plans))).plan = None
+        stats.plan = plan
+        long_plans[stats.statement_id] = stats
 
     def count_lock_wait(self, statement_id: int, wait_us: int) -> None:
         """Record a wait that has ended on this node. The statement may run on any node, and 0 means an unknown one."""
