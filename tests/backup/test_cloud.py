@@ -10,11 +10,23 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from tests.support.backup.cloud import AZURE_KEY, cloud, private_key_text  # noqa: F401
 from tests.support.backup.databases import rows
 from txndb.errors import SqlError
+from txndb.primitives.ids import make_timestamp
 from txndb.resources.limits import NodeLimits
 from txndb.server.disk import buckets
 from txndb.server.disk.cloud_access import CloudAccess
 from txndb.server.disk.locations import open_location
-from txndb.sql.backup.archive import CredentialsError, RefusedFileError
+from txndb.sql.backup.archive import (
+    Archive,
+    BackupTarget,
+    BackupWriter,
+    CredentialsError,
+    Manifest,
+    RefusedFileError,
+    name_prefix,
+)
+from txndb.sql.backup.encryption import Keyring
+from txndb.sql.backup.retention import delete_expired
+from txndb.sql.catalog.activity import CopyProgress
 from txndb.tools.localcluster import LocalCluster
 
 # ruff: noqa: F811
@@ -256,6 +268,50 @@ def test_each_store_lists_reads_and_deletes_files_and_reports_a_refused_one(
     cloud.refusal = lambda *_: refusal
     assert isinstance(refusal_of(asyncio.run, location.read("a")), RefusedFileError)
     assert not isinstance(refusal_of(asyncio.run, location.names()), RefusedFileError)
+
+
+@pytest.mark.parametrize("refuses_removal", [False, True])
+def test_emptied_directories_are_no_backups_and_are_removed_by_retention(cloud, monkeypatch, refuses_removal):
+    set_variables(monkeypatch, STATIC["s3"])
+    archive = Archive(open_location("s3://bucket/prefix"), CopyProgress("verify"), Keyring())
+    times = [make_timestamp(seconds * 10**6) for seconds in range(1, 7)]
+    *emptied, expired, newest = (
+        Manifest(
+            cluster_version=22,
+            cluster="c",
+            name=f"{name_prefix(at)}-00000000",
+            base="",
+            target=BackupTarget(),
+            since=at,
+            at=at,
+            schedule=1,
+        )
+        for at in times
+    )
+    cloud.objects |= {f"prefix/{backup.name}/": b"" for backup in (*emptied, expired)}
+    removed = []
+
+    def remove_directory(method, name):
+        if method == "DELETE" and f"{name}/" in cloud.objects:
+            removed.append(name.removeprefix("prefix/"))
+            return (409, "DirectoryIsNotEmpty") if refuses_removal else None
+        return None
+
+    async def fence():
+        return []
+
+    async def run():
+        for backup in (expired, newest):
+            await BackupWriter(archive, backup, 1, bytes).write_manifest()
+        cloud.requests.clear()
+        assert await archive.names(finds_all_lost=False) == [expired.name, newest.name]
+        assert len(cloud.requests) == 1
+        cloud.refusal = remove_directory
+        await delete_expired(archive, newest, times[-1], fence)
+        assert await archive.names() == [newest.name] and not archive.unfinished
+
+    asyncio.run(run())
+    assert sorted(removed) == [backup.name for backup in (*emptied, expired)]
 
 
 def test_addresses_have_one_canonical_form_and_no_options(cloud, monkeypatch):

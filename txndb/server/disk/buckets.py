@@ -16,6 +16,7 @@ import os
 import random
 import re
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -127,7 +128,8 @@ class BucketLocation:
             "list", directory, lambda: self._client.list_with_delimiter_async(directory)
         )
         paths = (*(entry["path"] for entry in listing["objects"]), *listing["common_prefixes"])
-        return [path.rpartition("/")[2] for path in paths]
+        # A store may list the object that marks a directory among that directory's files.
+        return [path.rpartition("/")[2] for path in paths if path != directory]
 
     async def read(self, name: str) -> bytes:
         async def download() -> bytes:
@@ -163,6 +165,10 @@ class BucketLocation:
         except SqlError as error:
             if error.code != SqlState.UNDEFINED_FILE:
                 raise
+
+    async def remove_directory(self, name: str) -> None:
+        with suppress(SqlError):
+            await self.delete(name)
 
     async def run_blocking(self, work: Callable[[], T]) -> T:
         return await asyncio.to_thread(work)

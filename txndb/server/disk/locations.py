@@ -42,13 +42,11 @@ class DirectoryLocation:
         await self._call("write", name, lambda: _write(self._path / name, data))
 
     async def delete(self, name: str) -> None:
-        await self._call("delete", name, lambda: self._delete(self._path / name))
+        await self._call("delete", name, lambda: (self._path / name).unlink(missing_ok=True))
 
-    def _delete(self, path: Path) -> None:
-        path.unlink(missing_ok=True)
-        if path.parent != self._path:
-            with suppress(OSError):  # it still has files
-                path.parent.rmdir()
+    async def remove_directory(self, name: str) -> None:
+        with suppress(OSError):  # It still has files, or is gone.
+            await self.run_blocking((self._path / name).rmdir)
 
     async def run_blocking(self, work: Callable[[], T]) -> T:
         return await asyncio.to_thread(work)

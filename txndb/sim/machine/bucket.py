@@ -48,6 +48,9 @@ class Bucket:
     async def delete(self, name: str) -> None:
         await self.run_blocking(lambda: self.files.pop(name, None))
 
+    async def remove_directory(self, name: str) -> None:
+        """Do nothing, because a directory exists only through its files."""
+
     async def run_blocking(self, work: Callable[[], T]) -> T:
         await asyncio.sleep(_CALL_S)
         self.last_event = ""

@@ -86,7 +86,10 @@ class Location(Protocol):
         """Write a new file atomically and durably."""
 
     async def delete(self, name: str) -> None:
-        """Delete a file if it exists, and its directory if that becomes empty."""
+        """Delete a file if it exists."""
+
+    async def remove_directory(self, name: str) -> None:
+        """Remove a directory if it is empty and the location allows that. Most object stores have none to remove."""
 
     async def run_blocking(self, work: Callable[[], T]) -> T:
         """Run `work` outside the node's event loop."""
@@ -281,28 +284,32 @@ class Archive:
         """The names of backups that are still running or have failed: directories with neither a manifest nor a `done`
         file.
         """
+        self.emptied: list[str] = []
+        """The directories without any file, which some stores keep after a backup has been deleted."""
         self.faults: dict[str, SqlError] = {}
         """The backups that were skipped as missing, damaged or refused, by name, each with its error."""
 
-    async def names(self) -> list[str]:
-        """List the completed backups, oldest first. Some may have lost their manifest since."""
+    async def names(self, *, finds_all_lost: bool = True) -> list[str]:
+        """List the completed backups, oldest first. Some may have lost their manifest since.
+
+        Each directory without a manifest costs a request. Without `finds_all_lost`, only those after the last manifest
+        are examined.
+        """
         top = await self.location.names()
         found = {name.removesuffix(MANIFEST) for name in top if name.endswith(MANIFEST)}
         self.listed = sorted(found)
-        for name in top:
-            if name not in found and _NAME.fullmatch(name) and await self._is_done(name):
+        self.unfinished = []
+        self.emptied = []
+        after = "" if finds_all_lost else max(filter(_NAME.fullmatch, found), default="")
+        for name in sorted(
+            name for name in top if name > after and name not in found and _NAME.fullmatch(name)
+        ):
+            files = await self.location.names(name)
+            if DONE.removeprefix("/") in files:
                 found.add(name)
-        self.unfinished = sorted(name for name in top if name not in found and _NAME.fullmatch(name))
+            else:
+                (self.unfinished if files else self.emptied).append(name)
         return sorted(found)
-
-    async def _is_done(self, name: str) -> bool:
-        try:
-            await self.read(name + DONE)
-        except RefusedFileError:  # Some policies make a store refuse missing files too.
-            return DONE.removeprefix("/") in await self.location.names(name)
-        except BadFileError:
-            return False
-        return True
 
     async def recorded_base(self, name: str) -> str | None:
         """Return the base of a backup without reading its manifest: "" if it has none, and None if that is unknown."""
@@ -311,8 +318,8 @@ class Archive:
         except BadFileError:
             return None
 
-    async def require_names(self) -> list[str]:
-        names = await self.names()
+    async def require_names(self, *, finds_all_lost: bool = True) -> list[str]:
+        names = await self.names(finds_all_lost=finds_all_lost)
         if not names:
             raise sql_error(SqlState.UNDEFINED_FILE, f"there is no backup in {self.location.address}")
         return names

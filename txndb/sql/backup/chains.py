@@ -69,6 +69,6 @@ async def _read_sample(archive: Archive, links: list[str], last: Manifest) -> li
 async def require_bases(archive: Archive, backup: Manifest) -> None:
     """Raise `BadFileError` if a backup that `backup` builds on has been deleted."""
     if backup.base:
-        await archive.names()
+        await archive.names(finds_all_lost=False)
         if listed_links(archive, backup) is None:
             await archive.chain(backup)

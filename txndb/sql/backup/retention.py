@@ -135,9 +135,13 @@ async def delete_expired(
             if name < name_prefix(cutoff) and await archive.read(name + STARTED) == newest.started_text:
                 await fence()
                 await _delete_files(archive, name)
+    for name in archive.emptied:
+        if name < name_prefix(cutoff):  # A later one may be about to get its first file.
+            await archive.location.remove_directory(name)
 
 
 async def _delete_files(archive: Archive, name: str) -> None:
     files = [f"{name}/{file}" for file in await archive.location.names(name) if _OWN_FILE.fullmatch(file)]
     for file in (*files, name + DONE, name + STARTED):
         await archive.location.delete(file)
+    await archive.location.remove_directory(name)

@@ -95,7 +95,7 @@ async def check_encryption(services: SqlServices, details: BackupDetails) -> Non
 
 async def latest_backup(services: SqlServices, archive: Archive, details: BackupDetails) -> Manifest | None:
     """Return the latest backup that is intact, after checking that this cluster may write a full one after it."""
-    async for last in archive.intact((await archive.names())[::-1]):
+    async for last in archive.intact((await archive.names(finds_all_lost=False))[::-1]):
         if not details.allow_other_cluster:
             _check_same_cluster(services, archive, last)
         return last
@@ -104,7 +104,7 @@ async def latest_backup(services: SqlServices, archive: Archive, details: Backup
 
 async def _chain_to_continue(services: SqlServices, archive: Archive) -> Chain:
     """Return the latest chain that is intact, after checking that this cluster may add a backup to it."""
-    names = await archive.require_names()
+    names = await archive.require_names(finds_all_lost=False)
     async for last in archive.intact(name for name in reversed(names) if name not in archive.faults):
         _check_same_cluster(services, archive, last)
         if (chain := await usable_chain(archive, last)) is None:
