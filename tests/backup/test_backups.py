@@ -234,7 +234,9 @@ def test_broken_backup_chain_gives_warnings_and_errors_with_hints(one, other, tm
 
 def test_leftover_directory_of_a_failed_backup_causes_only_a_notice(one, tmp_path):
     one.execute(f"BACKUP INTO '{tmp_path}'")
-    (tmp_path / "20990101T000000.000000Z-00000000").mkdir()
+    leftover = tmp_path / "20990101T000000.000000Z-00000000"
+    leftover.mkdir()
+    (leftover / "000001.data").touch()
     assert len(rows(one, f"SHOW BACKUPS IN '{tmp_path}' WITH check_files")) == 1
     assert any("has no manifest" in str(notice) for notice in one.notices)
 
