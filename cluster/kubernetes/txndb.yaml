@@ -1,4 +1,5 @@
 # This file is generated from the Helm chart by cluster/kubernetes/generate. See docs/guides/kubernetes.md.
+# Before you first apply it, run: kubectl create configmap txndb-founding --from-literal allowed=yes
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -75,11 +76,14 @@ spec:
             - { name: TXNDB_URL, value: "txndb://%2Fdata:7432" } # Commands in the pod use the socket in /data.
             - name: HOLD_VERSION # `txndbctl roll` sets this, so that the rollout can be undone.
               valueFrom: { configMapKeyRef: { name: txndb-hold, key: version, optional: true } }
+            - name: MAY_FOUND
+              valueFrom: { configMapKeyRef: { name: txndb-founding, key: allowed, optional: true } }
           command: [sh, -c]
           args:
             - |
               join="--join txndb-0.txndb:7433,txndb-1.txndb:7433,txndb-2.txndb:7433"
-              [ "$HOSTNAME" != txndb-0 ] || join="$join --init"
+              # The first pod may found the cluster only while the ConfigMap txndb-founding exists.
+              [ "$HOSTNAME" != txndb-0 ] || [ -z "$MAY_FOUND" ] || join="$join --init"
               case $POD_IP in *:*) any='[::]' ;; *) any=0.0.0.0 ;; esac
               case $HOST_IP in *:*) HOST_IP="[$HOST_IP]" ;; esac
               exec txndb start --data /data --sql "$any:7432" --rpc "$any:7433" --http "$any:7480" \

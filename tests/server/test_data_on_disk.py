@@ -113,7 +113,8 @@ def test_deployment_file_lists_three_join_addresses(file) -> None:
     joins = re.findall(r"--join (\S+)", "\n".join(lines))
     assert joins and all(join.count(",") == 2 for join in joins)
     assert all("join" in line for line in lines if "start --data" in line and "\\" not in line)
-    assert all("[ -e /backups/.founded ] ||" in line for line in lines if "--init" in line)
+    guard = '[ -z "$MAY_FOUND" ] ||' if "kubernetes" in file else "[ -e /backups/.founded ] ||"
+    assert all(guard in line for line in lines if "--init" in line)
 
 
 @pytest.mark.process

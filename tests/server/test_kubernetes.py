@@ -47,8 +47,9 @@ def options_of(stateful_set, directory, **environment):
 def test_manifest_starts_nodes_and_leaves_rollouts_to_the_script(tmp_path):
     stateful_set = stateful_set_in((DIRECTORY / "txndb.yaml").read_text())
     assert stateful_set["updateStrategy"]["type"] == "OnDelete"
-    first = options_of(stateful_set, tmp_path, HOSTNAME="txndb-0")
-    other = options_of(stateful_set, tmp_path, HOSTNAME="txndb-1", HOLD_VERSION="22")
+    assert not options_of(stateful_set, tmp_path, HOSTNAME="txndb-0")["init"]
+    first = options_of(stateful_set, tmp_path, HOSTNAME="txndb-0", MAY_FOUND="yes")
+    other = options_of(stateful_set, tmp_path, HOSTNAME="txndb-1", HOLD_VERSION="22", MAY_FOUND="yes")
     assert (first["init"], first["hold_version"], other["init"], other["hold_version"]) == (
         True,
         None,
@@ -99,3 +100,14 @@ def test_defaults_need_no_shared_volume_and_fit_a_resource_quota():
     assert "ReadWriteMany" not in manifest
     assert all(container["resources"]["requests"] for container in pod["initContainers"] + pod["containers"])
     assert "must name a storage class" in render("backupVolume.enabled=true").stderr
+
+
+@needs_helm
+def test_only_an_installation_allows_the_founding_of_a_cluster():
+    def config_maps(manifest):
+        return [
+            part["metadata"]["name"] for part in yaml.safe_load_all(manifest) if part["kind"] == "ConfigMap"
+        ]
+
+    assert config_maps(render("replicas=3").stdout) == ["db-founding"]
+    assert config_maps((DIRECTORY / "txndb.yaml").read_text()) == []

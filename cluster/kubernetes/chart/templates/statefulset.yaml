@@ -65,6 +65,8 @@ spec:
             - { name: TXNDB_URL, value: "txndb://%2Fdata:7432" } # Commands in the pod use the socket in /data.
             - name: HOLD_VERSION # `txndbctl roll` sets this, so that the rollout can be undone.
               valueFrom: { configMapKeyRef: { name: {{ $name }}-hold, key: version, optional: true } }
+            - name: MAY_FOUND
+              valueFrom: { configMapKeyRef: { name: {{ $name }}-founding, key: allowed, optional: true } }
             {{- range .Values.env }}
             - {{ toJson . }}
             {{- end }}
@@ -78,8 +80,9 @@ spec:
               {{- if .Values.backupVolume.enabled }}
               # The first pod founds the cluster once, and records that on a volume that outlasts its own.
               [ "$HOSTNAME" != {{ $name }}-0 ] || [ -e /backups/.founded ] || join="$join --init --ready-file /backups/.founded"
-              {{- else if .Release.IsInstall }}
-              [ "$HOSTNAME" != {{ $name }}-0 ] || join="$join --init"
+              {{- else }}
+              # The first pod may found the cluster only while the ConfigMap {{ $name }}-founding exists.
+              [ "$HOSTNAME" != {{ $name }}-0 ] || [ -z "$MAY_FOUND" ] || join="$join --init"
               {{- end }}
               case $POD_IP in *:*) any='[::]' ;; *) any=0.0.0.0 ;; esac
               case $HOST_IP in *:*) HOST_IP="[$HOST_IP]" ;; esac
