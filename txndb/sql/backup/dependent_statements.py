@@ -27,7 +27,7 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 from txndb.sql.catalog.inheritance import table_of
-from txndb.sql.catalog.signatures import argument_type, qualified
+from txndb.sql.catalog.signatures import qualified, qualified_type
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.dependents import part_at
@@ -47,8 +47,8 @@ def statement_to_join(
 ) -> str:
     """Return the statement that makes a table a partition of its parent, or without a bound a child."""
     parent = table_of(catalog, parent_id)
-    parent_name = qualified(catalog, parent, ())
-    name = qualified(catalog, table_of(catalog, table_id), ())
+    parent_name = qualified(catalog, parent)
+    name = qualified(catalog, table_of(catalog, table_id))
     if bound is None:
         return f"ALTER TABLE {name} INHERIT {parent_name}"
     return f"ALTER TABLE {parent_name} ATTACH PARTITION {name} {bound_sql(env, parent, bound)}"
@@ -83,7 +83,7 @@ class DependentStatements:
 
     def _name(self, object_id: int) -> str:
         named: Any = self._catalog.descriptors[object_id]
-        return qualified(self._catalog, named, ())
+        return qualified(self._catalog, named)
 
     def _view(self, view: ViewDesc) -> Iterator[str]:
         options = ", ".join(f"{name} = {quote_literal(value)}" for name, value in view.options)
@@ -102,7 +102,7 @@ class DependentStatements:
             yield f"REFRESH MATERIALIZED VIEW {name}"
 
     def _domain(self, domain: TypeDesc) -> Iterator[str]:
-        base = argument_type(self._catalog, ArgumentDesc("", domain.base_oid, domain.domain_id), ())
+        base = qualified_type(self._catalog, ArgumentDesc("", domain.base_oid, domain.domain_id))
         default = f" DEFAULT {definition_sql(self._context, domain.default)}" if domain.default else ""
         yield f"CREATE DOMAIN {self._name(domain.id)} AS {base}{default}{' NOT NULL' * domain.not_null}"
         for check in domain.checks:
@@ -153,7 +153,7 @@ class DependentStatements:
             yield f"COMMENT ON {kind} {quote_ident(part.name)} ON {name} IS {quote_literal(part.comment)}"
 
     def _column(self, owner: TableDesc | TypeDesc, column: ColumnDesc) -> str:
-        type_name = argument_type(self._catalog, ArgumentDesc("", column.type_oid, column.domain_id), ())
+        type_name = qualified_type(self._catalog, ArgumentDesc("", column.type_oid, column.domain_id))
         definition = f"{quote_ident(column.name)} {type_name}"
         if isinstance(owner, TypeDesc):
             return f"ALTER TYPE {self._name(owner.id)} ADD ATTRIBUTE {definition}"

@@ -10,9 +10,16 @@ from txndb.sql.binder.definitions.restorer import Restorer, unique_names
 from txndb.sql.binder.scalar.functions import literal
 from txndb.sql.catalog.definitions import Definition, Node, Value
 from txndb.sql.catalog.descriptors import FunctionDesc, TableDesc, TypeDesc, ViewDesc
-from txndb.sql.catalog.extensions import function_qualifier, member_qualifier, type_prefix
+from txndb.sql.catalog.extensions import function_qualifier, member_qualifier
 from txndb.sql.catalog.names import CatalogNames
-from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.catalog.virtual import CatalogContext, VirtualTable
+from txndb.sql.catalog.visibility import (
+    find_functions,
+    find_relation,
+    name_parts,
+    type_is_visible,
+    type_prefix,
+)
 from txndb.sql.functions import function_exists, is_aggregate
 from txndb.sql.functions.extensions import EXTENSIONS_BY_ID
 from txndb.sql.functions.registry import FUNCTION_EXTENSIONS, SPECIAL_FORMS
@@ -20,7 +27,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.deparse import deparse, quote_literal
 from txndb.sql.parse.walk import nodes_in, transform_tree
 from txndb.sql.types import EvalContext
-from txndb.sql.types.core import is_type_name, type_by_oid
+from txndb.sql.types.core import USER_TYPES, type_by_oid, type_owner
 from txndb.sql.types.text.strings import quote_ident
 from txndb.sql.types.zones import session_zone
 
@@ -44,7 +51,6 @@ class SqlRestorer(Restorer):
     def __init__(self, context: CatalogContext, owner: Any = None) -> None:
         super().__init__(context.catalog, owner)
         self._context = context
-        self._path = context.info.search_path
 
     def output_context(self) -> EvalContext:
         made = EvalContext(names=_QualifiedNames(self._context))
@@ -54,32 +60,29 @@ class SqlRestorer(Restorer):
         return made
 
     def object_name(self, found: TableDesc | ViewDesc | TypeDesc | FunctionDesc) -> tuple[str, ...]:
-        catalog = self.catalog
-        here = found.database_id
+        context = self._context
         name = found.name
-        schema = self.find(found.schema_id).name
-        virtual = self._context.virtual
-        if schema not in self._path:
-            return schema, name
         if isinstance(found, FunctionDesc):
-            hidden = function_exists(name) or is_aggregate(name) or name in SPECIAL_FORMS
-            hidden |= any(other.schema_id != found.schema_id for other in self._visible_functions(name))
-        else:
-            earlier = catalog.schemas_named(here, self._path[: self._path.index(schema)])
-            hidden = any(
-                catalog.name_taken(here, s.id, name) or catalog.type(here, name, s.id) for s in earlier
+            # The arguments of a call may lack the casts that would choose this function over any other of its name.
+            is_rivaled = function_exists(name) or is_aggregate(name) or name in SPECIAL_FORMS
+            is_rivaled |= any(
+                other.schema_id != found.schema_id for _, other in find_functions(context, (name,))
             )
-            hidden |= name in self.cte_names or is_type_name(name) or bool(virtual.find("pg_catalog", name))
-        return (schema, name) if hidden else (name,)
+        else:
+            is_rivaled = name in self.cte_names
+        return (self.find(found.schema_id).name, name) if is_rivaled else name_parts(context, found)
 
-    def _visible_functions(self, name: str) -> list[FunctionDesc]:
-        here = self._context.info.database_id
-        schemas = filter(None, (self.catalog.schema(one, here) for one in self._path))
-        return [found for schema in schemas for found in self.catalog.overloads(here, name, schema.id)]
+    def _type(self, oid: int, typmod: int) -> ast.TypeName:
+        made = super()._type(oid, typmod)
+        if oid < USER_TYPES:
+            return made
+        owner = self.find(type_owner(oid))
+        parts = (self.find(owner.schema_id).name, owner.name)
+        return replace(made, parts=parts[type_is_visible(self._context, oid) :])
 
     def function_name(self, function: FunctionDesc | str) -> tuple[tuple[str, ...], int]:
         name, oid = super().function_name(function)
-        if isinstance(function, str) and self._visible_functions(function):
+        if isinstance(function, str) and find_functions(self._context, (function,)):
             return ("pg_catalog", function), oid
         return name, oid
 
@@ -124,6 +127,11 @@ class SqlRestorer(Restorer):
     def syntax(self, definition: Definition) -> Any:
         return transform_tree(super().syntax(definition), self._simplified)
 
+    def _is_plain(self, name: str) -> bool:
+        """Return whether a relation of pg_catalog needs no schema."""
+        found = find_relation(self._context, (name,))
+        return name not in self.cte_names and (found is None or isinstance(found, VirtualTable))
+
     def _simplified(self, node: ast.Node) -> ast.Node:
         """Remove the redundant syntax that PostgreSQL omits when it prints a definition."""
         match node:
@@ -147,7 +155,7 @@ class SqlRestorer(Restorer):
                 return replace(node, group_by=group_by, distinct_on=distinct_on)
             case ast.TypeName() if prefix := type_prefix(self._context, node.oid):
                 return replace(node, parts=(prefix + node.name,))
-            case ast.TableRef(name=ast.Name(schema="pg_catalog", name=name)) if name not in self.cte_names:
+            case ast.TableRef(name=ast.Name(schema="pg_catalog", name=name)) if self._is_plain(name):
                 return replace(node, name=ast.Name((name,)))
             case ast.SubqueryRef(alias=ast.Alias() as alias):
                 first = _first_operand(node.query)

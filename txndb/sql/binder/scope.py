@@ -20,13 +20,13 @@ from txndb.sql.binder.privileges import RelationPrivileges, RequiredPrivileges
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.acl.lists import CREATE, SELECT
 from txndb.sql.catalog.definitions import Node, Reference, node
-from txndb.sql.catalog.descriptors import PUBLIC, SequenceDesc, TableDesc, ViewDesc
-from txndb.sql.catalog.extensions import member_relation, schemas_before
+from txndb.sql.catalog.descriptors import PUBLIC, SequenceDesc, TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.hierarchy import Hierarchy
 from txndb.sql.catalog.rowtypes import with_equality_of_fields
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.temporary import PREFIX
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualSchemas, VirtualTable
+from txndb.sql.catalog.visibility import NamedIndex, find_relation
 from txndb.sql.functions.extensions import EXTENSIONS
 from txndb.sql.parse import ast
 from txndb.sql.parse.lists import RowList
@@ -38,11 +38,8 @@ from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
     NAME,
     ROW_TYPES,
-    TYPE_EXTENSIONS,
     UNKNOWN,
     SqlType,
-    is_type_name,
-    yields_to_users,
 )
 from txndb.sql.types.corrections import AS_STATEMENT, Correction
 from txndb.sql.types.postgres_versions import POSTGRES_18
@@ -367,24 +364,11 @@ class BindContext:
     def naming(self) -> CatalogContext:
         return CatalogContext(self.catalog, self.info, virtual=self.virtual)
 
-    def schemas_of(self, parts: Sequence[str], position: int) -> tuple[str, ...]:
-        """Return the schemas in which a function or type is looked for."""
-        return self.info.schemas_to_search(self.catalog, parts[-2] if len(parts) > 1 else None, position)
-
-    def type_schemas(self, parts: Sequence[str], position: int) -> Sequence[str]:
-        """Return the schemas to search for a user-defined type of this name.
-
-        If a built-in type has the same unqualified name, only schemas that take precedence over it are returned: none
-        for a pg_catalog type, and those earlier in the search path for an extension's type.
-        """
-        if (
-            len(parts) > 1
-            or not is_type_name(parts[0])
-            or yields_to_users(parts[0], self.info.prefers_built_in_names)
-        ):
-            return self.schemas_of(parts, position)
-        extension = TYPE_EXTENSIONS.get(parts[0].removeprefix("_"))
-        return schemas_before(self.naming, extension, self.schemas_of(parts, position)) if extension else ()
+    def naming_for(self, parts: Sequence[str], position: int) -> CatalogContext:
+        """Return `naming` for the look-up of a name. Raise 42501 if it names a schema that the user may not use."""
+        if len(parts) > 1:
+            self.info.schemas_to_search(self.catalog, parts[-2], position)
+        return self.naming
 
     def new_outer(self) -> int:
         """Allocate a parameter for a column of an enclosing query."""
@@ -465,7 +449,7 @@ class BindContext:
         return None
 
     def find_relation(self, name: ast.Name) -> Relation | VirtualTable:
-        """Find a table, view or sequence. pg_catalog is searched before the search path."""
+        """Find a table, view or sequence, and record that the statement uses it."""
         found = cast(Relation, self.catalog.by_id(name.oid)) if name.oid else self.search_relation(name)
         if isinstance(found, VirtualTable):
             # The version tells it from the names that `definitions.former_catalog` reads.
@@ -481,27 +465,23 @@ class BindContext:
 
     def search_relation(self, name: ast.Name) -> Relation | VirtualTable:
         must_be_here(self.info, name)
-        path = self.schemas_of(name.parts, name.pos)
-        filled = self.catalog.descriptors.get(self.required_privileges.fill_target_id)
         # The query of CREATE TABLE AS must not find the table that it is filling.
-        if isinstance(filled, TableDesc) and name.parts == (filled.name,):
-            path = tuple(one for one in path if one != self.catalog.descriptors[filled.schema_id].name)
-        for schema in path if name.schema is not None else ("pg_catalog", *path):
-            if (virtual := self.virtual.find(schema, name.name)) is not None:
-                return virtual
-            found = self.catalog.schema(schema, self.info.database_id)
-            if found and (relation := self.catalog.relation(self.info.database_id, name.name, found.id)):
-                # The definition of another session's temporary table may be outdated (D12).
-                if schema.startswith(PREFIX) and schema != self.info.temporary:
-                    raise sql_error(
-                        SqlState.FEATURE_NOT_SUPPORTED,
-                        "cannot access temporary tables of other sessions",
-                        position=name.pos,
-                    )
-                return relation
-        if (member := member_relation(self.naming, name.parts)) is not None:
-            return member
-        raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{name}" does not exist', position=name.pos)
+        filled_id = self.required_privileges.fill_target_id if name.schema is None else 0
+        found = find_relation(self.naming_for(name.parts, name.pos), name.parts, filled_id)
+        if found is None:
+            raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{name}" does not exist', position=name.pos)
+        if isinstance(found, NamedIndex | TypeDesc):
+            kind = "an index" if isinstance(found, NamedIndex) else "a composite type"
+            raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{name.name}" is {kind}', position=name.pos)
+        # The definition of another session's temporary table may be outdated (D12).
+        if not isinstance(found, VirtualTable) and self._is_of_other_session(found):
+            message = "cannot access temporary tables of other sessions"
+            raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message, position=name.pos)
+        return found
+
+    def _is_of_other_session(self, relation: Relation) -> bool:
+        schema = self.catalog.descriptors[relation.schema_id].name
+        return schema.startswith(PREFIX) and schema != self.info.temporary
 
     def find_table(self, name: ast.Name) -> TableDesc:
         """Find a stored table that DML can modify. Raise 42501 for a system table."""

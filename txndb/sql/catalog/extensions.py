@@ -9,7 +9,6 @@ installed count as being in `public`, but are also searched last. `pg_catalog.na
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final
 
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID
 from txndb.sql.catalog.snapshot import Catalog
@@ -17,18 +16,9 @@ from txndb.sql.catalog.virtual import CatalogContext, VirtualTable
 from txndb.sql.functions.extensions import EXTENSIONS, STATEMENTS
 from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTION_EXTENSIONS, FUNCTIONS
 from txndb.sql.types.core import (
-    DEFINITIONS,
     TYPE_EXTENSIONS,
-    YIELDING_NAMES,
-    type_by_oid,
-    type_extension,
-    yields_to_users,
 )
 from txndb.sql.types.text.strings import quote_ident
-
-_YIELDING_OIDS: Final = frozenset(
-    oid for one in DEFINITIONS.values() if one.name in YIELDING_NAMES for oid in (one.oid, one.array)
-)
 
 
 def extension_schema(context: CatalogContext, extension: str, default: str = "public") -> str:
@@ -101,7 +91,7 @@ def member_qualifier(
     `is_taken(schema_id)` tells whether a user-defined object in that schema has the same name.
     """
     own = extension_schema(context, extension)
-    path = context.info.search_path
+    path = context.info.schemas_to_search(context.catalog, None)
 
     def hides(name: str) -> bool:
         schema = context.catalog.schema(name, context.info.database_id)
@@ -109,7 +99,7 @@ def member_qualifier(
 
     if hides(own):
         return ("pg_catalog",)
-    is_found = own in ("pg_catalog", *path) and not any(map(hides, schemas_before(context, extension, path)))
+    is_found = own in path and not any(map(hides, schemas_before(context, extension, path)))
     return () if is_found else (own,)
 
 
@@ -118,26 +108,6 @@ def member_prefix(
 ) -> str:
     """Return the prefix, such as `public.`, that this session needs before the name of an extension's object, or ""."""
     return "".join(f"{quote_ident(schema)}." for schema in member_qualifier(context, extension, is_taken))
-
-
-def type_prefix(context: CatalogContext, oid: int) -> str:
-    """Return the schema prefix, if any, that the name of a built-in type needs in this session."""
-    extension = type_extension(oid)
-    if not extension and oid not in _YIELDING_OIDS:
-        return ""
-    catalog = context.catalog
-    here = context.info.database_id
-    name = type_by_oid(type_by_oid(oid).element or oid).name
-
-    def is_taken(schema_id: int) -> object:
-        return catalog.type(here, name, schema_id) or catalog.relation(here, name, schema_id)
-
-    if extension:
-        return member_prefix(context, extension, is_taken)
-    is_hidden = yields_to_users(name, context.info.prefers_built_in_names) and any(
-        is_taken(schema.id) for schema in catalog.schemas_named(here, context.info.search_path)
-    )
-    return "pg_catalog." if is_hidden else ""
 
 
 def function_qualifier(context: CatalogContext, extension: str, name: str) -> tuple[str, ...]:

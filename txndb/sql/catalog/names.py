@@ -24,18 +24,25 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 from txndb.sql.catalog.extensions import (
-    member_relation,
     names_member_type,
-    schemas_before,
-    type_prefix,
     unlisted_extensions,
 )
 from txndb.sql.catalog.range_types import range_types
-from txndb.sql.catalog.rowtypes import Fields, as_fields, attributes_of, find_row_type, schemas_for
+from txndb.sql.catalog.rowtypes import Fields, as_fields, attributes_of, row_type_of
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.text_search import find_search_oid, search_object_name, undefined_search_object
 from txndb.sql.catalog.virtual import INTERNAL, CatalogContext
+from txndb.sql.catalog.visibility import (
+    find_relation,
+    find_user_collation,
+    find_user_type,
+    oid_of_relation,
+    relation_is_visible,
+    signature_of,
+    type_name,
+    visible_functions,
+)
 from txndb.sql.parse import ast
 from txndb.sql.parse.parser import parse_type_name
 from txndb.sql.parse.tokens import fold, truncate_identifier
@@ -45,14 +52,12 @@ from txndb.sql.types.core import (
     OID,
     TYPE_EXTENSIONS,
     USER_TYPES,
-    YIELDING_NAMES,
     SqlType,
     find_type,
     format_type,
     is_type_name,
     lookup_type,
     type_owner,
-    yields_to_users,
 )
 from txndb.sql.types.text.strings import quote_ident
 from txndb.sql.types.textio import text_parser
@@ -117,41 +122,44 @@ def by_oid(context: CatalogContext, oid: int) -> Descriptor | None:
     return found if getattr(found, "database_id", 0) in (0, context.info.database_id) else None
 
 
-def find_stored_type(context: CatalogContext, parts: Sequence[str]) -> TypeDesc | None:
-    """Find a user-defined type in the named schema or on the search path."""
-    catalog = context.catalog
-    info = context.info
-    for schema in catalog.schemas_named(info.database_id, parts[-2:-1] or info.search_path):
-        if stored := catalog.type(info.database_id, parts[-1], schema.id):
-            return stored
-    return None
-
-
 def stored_type_name(context: CatalogContext, oid: int) -> str | None:
-    """The name of a user's type, with its schema unless the search path finds it."""
+    """Return the name of a user's type of the session's database, or None if it has none with this oid."""
     stored = by_oid(context, type_owner(oid))
-    if not isinstance(stored, TypeDesc | TableDesc | ViewDesc):
-        return None
-    schema = context.catalog.by_id(stored.schema_id)
-    prefix = "" if schema is None or type_is_visible(context, oid) else f"{quote_ident(schema.name)}."
-    return prefix + quote_ident(stored.name) + "[]" * (oid % 2)
-
-
-def type_is_visible(context: CatalogContext, oid: int) -> bool:
-    """Whether the type's unqualified name resolves to it."""
-    stored = by_oid(context, type_owner(oid)) if oid >= USER_TYPES else None
-    if stored is None:
-        return not type_prefix(context, oid)
-    if stored.name in YIELDING_NAMES and not yields_to_users(
-        stored.name, context.info.prefers_built_in_names
-    ):
-        return False
-    return _user_type_oid(context, (stored.name,)) == oid - oid % 2
+    return type_name(context, oid) if isinstance(stored, TypeDesc | TableDesc | ViewDesc) else None
 
 
 def _user_type_oid(context: CatalogContext, parts: Sequence[str]) -> int | None:
-    found = find_stored_type(context, parts) or find_row_type(context.catalog, context.info, parts)
+    found = find_user_type(context, parts)
+    if isinstance(found, TableDesc | ViewDesc):
+        return row_type_of(found).oid
     return None if found is None else found.oid
+
+
+def relation_by_oid(context: CatalogContext, oid: int) -> tuple[str, str] | None:
+    """Return the schema and the name of a relation, index or system relation of the session's database."""
+    catalog = context.catalog
+    found = by_oid(context, oid)
+    if isinstance(found, TableDesc | ViewDesc | SequenceDesc) or (
+        isinstance(found, TypeDesc) and found.composite
+    ):
+        return catalog.descriptors[found.schema_id].name, found.name
+    if (indexed := catalog.index_by_id(oid)) and indexed[0].database_id == context.info.database_id:
+        return catalog.descriptors[indexed[0].schema_id].name, indexed[1].name
+    table = context.virtual.by_oid(oid)
+    return None if table is None else (table.schema, table.name)
+
+
+def relation_name(context: CatalogContext, oid: int) -> str | None:
+    """Return a relation's name, with its schema unless it is visible, or None if there is no such relation."""
+    if (parts := relation_by_oid(context, oid)) is None:
+        return None
+    return ".".join(map(quote_ident, parts[relation_is_visible(context, parts[1], oid) :]))
+
+
+def function_name(context: CatalogContext, oid: int, schema: str, name: str) -> str:
+    """Return a function's name as regproc prints it: with its schema, unless the bare name finds only this one."""
+    is_unique = list(visible_functions(context, (name,)).values()) == [oid]
+    return ".".join(map(quote_ident, (schema, name)[is_unique:]))
 
 
 def collation_name(catalog: Catalog, oid: int) -> tuple[str, str] | None:
@@ -168,6 +176,9 @@ class CatalogNames:
 
     def __init__(self, context: CatalogContext) -> None:
         self.context = context
+
+    def may_hide_built_ins(self) -> bool:
+        return "pg_catalog" in self.context.info.search_path[1:]
 
     def oid_of(self, kind: str, name: str) -> int:
         if len(name) > NAME_CHARACTERS_MAX:
@@ -198,27 +209,24 @@ class CatalogNames:
                 if role is None:
                     raise sql_error(SqlState.UNDEFINED_OBJECT, f'role "{name}" does not exist')
                 return role.id
-            case "regproc" | "regprocedure" if stored := self._functions(name, typed=kind == "regprocedure"):
-                if len(stored) > 1 and kind == "regproc":
-                    raise sql_error(SqlState.AMBIGUOUS_FUNCTION, f'more than one function named "{name}"')
-                return stored[0].id
+            case "regproc" | "regprocedure":
+                return self._function(name, typed=kind == "regprocedure")
         source = self.context.virtual.names
         if source is not None:
             return int(source.oid_of(self.context, kind, name))
-        raise sql_error(SqlState.UNDEFINED_FUNCTION, f'function "{name}" does not exist')
+        raise sql_error(SqlState.UNDEFINED_FUNCTION, f"operator does not exist: {name}")
 
-    def _functions(self, text: str, *, typed: bool) -> list[FunctionDesc]:
-        """Find the user-defined functions of a name, which with `typed` is followed by the argument types."""
-        catalog = self.context.catalog
-        info = self.context.info
+    def _function(self, text: str, *, typed: bool) -> int:
+        """Find a function by its name, which with `typed` is followed by the argument types."""
         name, types = split_signature(text) if typed else (text, [])
-        parts = self._in_this_database(split_name(name))
-        schemas = [s.id for one in schemas_for(info, parts) if (s := catalog.schema(one, info.database_id))]
-        found = [f for schema in schemas for f in catalog.overloads(info.database_id, parts[-1], schema)]
-        if not (found and typed):
-            return found
-        oids = list(map(self._type, types))
-        return [f for f in found if [argument_oid(catalog, a) for a in f.inputs] == oids]
+        functions = visible_functions(self.context, self._in_this_database(split_name(name)))
+        wanted = tuple(map(self._type, types))
+        oids = [oid for args, oid in functions.items() if not typed or args == wanted]
+        if not oids:
+            raise sql_error(SqlState.UNDEFINED_FUNCTION, f'function "{text}" does not exist')
+        if len(oids) > 1:
+            raise sql_error(SqlState.AMBIGUOUS_FUNCTION, f'more than one function named "{text}"')
+        return oids[0]
 
     def _type(self, text: str) -> int:
         context = self.context
@@ -229,21 +237,14 @@ class CatalogNames:
         element = name.removeprefix("_")
         extension = TYPE_EXTENSIONS.get(element)
         is_built_in = is_type_name(name) and schemas in ([], ["pg_catalog"])
-        may_be_hidden = not schemas and yields_to_users(name, context.info.prefers_built_in_names)
-        if may_be_hidden or not is_built_in:
-            if (oid := _user_type_oid(context, parts)) is not None:
-                return oid + array
-            if name.startswith("_") and (oid := _user_type_oid(context, (*schemas, element))):
-                return oid + 1
-            if not (is_built_in or names_member_type(context, parts)):
-                raise sql_error(
-                    SqlState.UNDEFINED_OBJECT, f'type "{".".join(parts)}{"[]" * array}" does not exist'
-                )
-        for schema in (
-            schemas_before(context, extension, context.info.search_path) if extension and not schemas else ()
-        ):
-            if oid := _user_type_oid(context, (schema, element)):
-                return oid + (array or element != name)
+        if (oid := _user_type_oid(context, parts)) is not None:
+            return oid + array
+        if name.startswith("_") and (oid := _user_type_oid(context, (*schemas, element))):
+            return oid + 1
+        if not (is_built_in or names_member_type(context, parts)):
+            raise sql_error(
+                SqlState.UNDEFINED_OBJECT, f'type "{".".join(parts)}{"[]" * array}" does not exist'
+            )
         if extension and extension in unlisted_extensions(context.catalog, context.info.database_id):
             raise sql_error(SqlState.UNDEFINED_OBJECT, f'type "{name}" does not exist')
         modifiers = [
@@ -270,13 +271,11 @@ class CatalogNames:
 
     def _collation(self, text: str) -> int:
         context = self.context
-        *given, name = self._in_this_database(split_name(text))
+        *given, name = parts = self._in_this_database(split_name(text))
+        if own := find_user_collation(context, parts):
+            return own.id
         if given in ([], ["pg_catalog"]) and (known := built_in(name)) is not None:
             return known.oid
-        here = context.info.database_id
-        for schema in context.catalog.schemas_named(here, given or context.info.search_path):
-            if own := context.catalog.collation(here, name, schema.id):
-                return own.id
         raise sql_error(SqlState.UNDEFINED_OBJECT, f'collation "{name}" for encoding "UTF8" does not exist')
 
     def _collation_name(self, oid: int) -> str | None:
@@ -339,28 +338,8 @@ class CatalogNames:
         return found.id
 
     def _relation(self, text: str) -> int:
-        context = self.context
-        parts = self._in_this_database(split_name(text))
-        given = [context.info.temporary if one == "pg_temp" else one for one in parts[:-1]]
-        schemas = given or ("pg_catalog", *context.info.search_path)
-        for schema in schemas:
-            virtual = context.virtual.find(schema, parts[-1])
-            if virtual is not None:
-                return int(virtual.oid)
-            found = context.catalog.schema(schema, context.info.database_id)
-            if found is None:
-                continue
-            relation = context.catalog.relation(context.info.database_id, parts[-1], found.id)
-            if relation is not None:
-                return relation.id
-            index = context.catalog.index(context.info.database_id, parts[-1], found.id)
-            if index is not None:
-                return index[1].oid
-            type_ = context.catalog.type(context.info.database_id, parts[-1], found.id)
-            if type_ is not None and type_.composite:
-                return type_.id
-        if (member := member_relation(context, parts)) is not None:
-            return member.oid
+        if (found := find_relation(self.context, self._in_this_database(split_name(text)))) is not None:
+            return oid_of_relation(found)
         raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{text}" does not exist')
 
     def name_of(self, kind: str, oid: int) -> str | None:
@@ -372,12 +351,11 @@ class CatalogNames:
         return CatalogNames(context)._name_of(kind, oid)
 
     def _name_of(self, kind: str, oid: int) -> str | None:
-        source = self.context.virtual.names
-        if source is not None and kind in ("regclass", "regproc", "regprocedure", "regoper", "regoperator"):
-            return source.name_of(self.context, kind, oid)
         match kind:
             case "regclass":
-                return self._relation_name(oid)
+                return relation_name(self.context, oid)
+            case "regproc" | "regprocedure" | "regoper" | "regoperator":
+                return self._routine_name(kind, oid)
             case "regcollation":
                 return self._collation_name(oid)
             case "regconfig" | "regdictionary":
@@ -385,9 +363,7 @@ class CatalogNames:
             case "regtype":
                 if oid >= USER_TYPES:
                     return stored_type_name(self.context, oid)
-                return (
-                    type_prefix(self.context, oid) + format_type(oid) if find_type(oid) is not None else None
-                )
+                return type_name(self.context, oid) if find_type(oid) is not None else None
             case "regnamespace":
                 if oid == PG_CATALOG_OID:
                     return "pg_catalog"
@@ -400,15 +376,14 @@ class CatalogNames:
                 return quote_ident(role.name) if isinstance(role, RoleDesc) else None
         return None
 
-    def _relation_name(self, oid: int) -> str | None:
-        catalog = self.context.catalog
-        found = by_oid(self.context, oid)
-        if isinstance(found, TableDesc | SequenceDesc | ViewDesc):
-            return quote_ident(found.name)
-        if (indexed := catalog.index_by_id(oid)) and indexed[0].database_id == self.context.info.database_id:
-            return quote_ident(indexed[1].name)
-        for virtual in self.context.virtual.tables():
-            if virtual.oid == oid:
-                prefix = "" if virtual.schema == "pg_catalog" else f"{virtual.schema}."
-                return f"{prefix}{virtual.name}"
-        return None
+    def _routine_name(self, kind: str, oid: int) -> str | None:
+        context = self.context
+        stored = by_oid(context, oid)
+        if isinstance(stored, FunctionDesc) and kind == "regprocedure":
+            return signature_of(context, stored)
+        if isinstance(stored, FunctionDesc) and kind == "regproc":
+            return function_name(
+                context, oid, context.catalog.descriptors[stored.schema_id].name, stored.name
+            )
+        source = context.virtual.names
+        return None if source is None else source.name_of(context, kind, oid)

@@ -6,14 +6,13 @@ transaction depends on them, so that it conflicts with DDL that changes them (ru
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, TypeDesc, ViewDesc, column_type
 from txndb.sql.catalog.range_types import range_types
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.types.collations import Collation
 from txndb.sql.types.core import ROW_TYPES, USER_TYPES, SqlType, format_type, type_by_oid, type_owner
 
@@ -98,19 +97,3 @@ def use_type(catalog: Catalog, oid: int) -> None:
     elif isinstance(owner, TableDesc | ViewDesc | TypeDesc):
         for column in owner.columns:
             use_type(catalog, column.type_oid)
-
-
-def find_row_type(catalog: Catalog, info: SessionInfo, parts: Sequence[str]) -> SqlType | None:
-    """Return the row type of the table or view with the possibly qualified name `parts`, or None."""
-    for schema in catalog.schemas_named(info.database_id, schemas_for(info, parts)):
-        found = catalog.relation(info.database_id, parts[-1], schema.id)
-        if isinstance(found, TableDesc | ViewDesc):
-            return row_type_of(found)
-    return None
-
-
-def schemas_for(info: SessionInfo, parts: Sequence[str]) -> tuple[str, ...]:
-    """Return the schemas in which to look up a name."""
-    if len(parts) == 1:
-        return info.search_path
-    return (info.temporary if parts[-2] == "pg_temp" else parts[-2],)

@@ -1,8 +1,6 @@
-"""Formats function signatures and type names for messages and the system catalog."""
+"""The declared types of arguments, and names with their schemas, which mean the same in every session."""
 
 from __future__ import annotations
-
-from collections.abc import Sequence
 
 from txndb.sql.catalog.descriptors import (
     ArgumentDesc,
@@ -18,15 +16,10 @@ from txndb.sql.types.core import USER_TYPES, format_type, type_owner
 from txndb.sql.types.text.strings import quote_ident
 
 
-def qualified(
-    catalog: Catalog,
-    found: FunctionDesc | TypeDesc | Relation | SearchDesc,
-    path: Sequence[str] = ("public",),
-) -> str:
-    """Return an object's quoted name, qualified with its schema unless that is in the search path `path`."""
+def qualified(catalog: Catalog, found: FunctionDesc | TypeDesc | Relation | SearchDesc) -> str:
+    """Return an object's quoted name, after that of its schema."""
     schema = catalog.by_id(found.schema_id)
-    name = quote_ident(found.name)
-    return name if schema is None or schema.name in path else f"{quote_ident(schema.name)}.{name}"
+    return f"{'pg_catalog' if schema is None else quote_ident(schema.name)}.{quote_ident(found.name)}"
 
 
 def argument_oid(catalog: Catalog, argument: ArgumentDesc | ColumnDesc) -> int:
@@ -42,16 +35,10 @@ def argument_oid(catalog: Catalog, argument: ArgumentDesc | ColumnDesc) -> int:
     )
 
 
-def argument_type(catalog: Catalog, argument: ArgumentDesc, path: Sequence[str] = ("public",)) -> str:
-    """Return the name of an argument's declared type."""
+def qualified_type(catalog: Catalog, argument: ArgumentDesc) -> str:
+    """Return the name of an argument's declared type, with its schema unless it is built in."""
     oid = argument_oid(catalog, argument)
     owner = catalog.by_id(type_owner(oid)) if oid >= USER_TYPES else None
     if isinstance(owner, TypeDesc | TableDesc | ViewDesc):
-        return qualified(catalog, owner, path) + "[]" * (oid % 2)
+        return qualified(catalog, owner) + "[]" * (oid % 2)
     return format_type(oid)
-
-
-def signature_of(catalog: Catalog, function: FunctionDesc, path: Sequence[str] = ("public",)) -> str:
-    """Format a function as `name(type,type)`."""
-    inputs = ",".join(argument_type(catalog, argument, path) for argument in function.inputs)
-    return f"{qualified(catalog, function, path)}({inputs})"

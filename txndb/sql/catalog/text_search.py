@@ -20,6 +20,7 @@ from txndb.sql.catalog.descriptors import (
     SearchDictionaryDesc,
 )
 from txndb.sql.catalog.extensions import extension_schema
+from txndb.sql.catalog.signatures import qualified
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.types.context import DEFAULT_CONTEXT
@@ -39,19 +40,22 @@ DESCRIPTORS: Final[dict[str, type[SearchDesc]]] = {
 def find_search_oid(context: CatalogContext, kind: str, parts: Sequence[str]) -> int | None:
     """Return the oid of the configuration or dictionary with a possibly qualified name, or None."""
     *schemas, name = parts[-2:]
-    oid = built_in_oid(kind, f'pg_catalog."{name}"') if schemas in ([], ["pg_catalog"]) else None
-    if oid and (schemas or oid not in ESTONIAN_OIDS):
-        return oid
     catalog = context.catalog
     here = context.info.database_id
-    if schemas in ([], ["pg_catalog"]) and (
-        stored := catalog.search_object(here, DESCRIPTORS[kind], name, PG_CATALOG_OID)
+    oid = None
+    for schema_name in context.info.schemas_to_search(
+        catalog, next(iter(schemas), None), finds_temporary=False
     ):
-        return stored.id
-    for schema in catalog.schemas_named(
-        here, context.info.schemas_to_search(catalog, next(iter(schemas), None))
-    ):
-        if stored := catalog.search_object(here, DESCRIPTORS[kind], name, schema.id):
+        if schema_name == "pg_catalog":
+            schema_id = PG_CATALOG_OID
+            oid = built_in_oid(kind, f'pg_catalog."{name}"')
+            if oid and (schemas or oid not in ESTONIAN_OIDS):
+                return oid
+        elif (schema := catalog.schema(schema_name, here)) is not None:
+            schema_id = schema.id
+        else:
+            continue
+        if stored := catalog.search_object(here, DESCRIPTORS[kind], name, schema_id):
             return stored.id
     if kind != "regdictionary":
         return oid
@@ -70,16 +74,12 @@ def search_object_name(context: CatalogContext, kind: str, oid: int) -> str | No
         return f"{quote_ident(extension_schema(context, 'unaccent'))}.unaccent"
     stored = context.catalog.by_id(oid)
     if not isinstance(stored, DESCRIPTORS[kind]) or stored.database_id != context.info.database_id:
-        if (
-            oid in ESTONIAN_OIDS
-            and (name := NAMES[kind].get(oid))
-            and find_search_oid(context, kind, (name,)) != oid
-        ):
+        if (name := NAMES[kind].get(oid)) and find_search_oid(context, kind, (name,)) != oid:
             return f"pg_catalog.{name}"
         return NAMES[kind].get(oid)
     if find_search_oid(context, kind, (stored.name,)) == oid:
         return quote_ident(stored.name)
-    return f"{quote_ident(context.catalog.descriptors[stored.schema_id].name)}.{quote_ident(stored.name)}"
+    return qualified(context.catalog, stored)
 
 
 def _dictionary(stored: SearchDictionaryDesc) -> Dictionary:

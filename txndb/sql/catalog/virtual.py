@@ -328,10 +328,22 @@ class SessionInfo(msgspec.Struct):
             or may.has(one, USAGE)
         )
 
-    def schemas_to_search(self, catalog: Catalog, given: str | None, position: int = 0) -> tuple[str, ...]:
-        """Return the schemas to search for a name qualified by `given`, if any; raises 42501 without USAGE."""
+    def schemas_to_search(
+        self, catalog: Catalog, given: str | None, position: int = 0, *, finds_temporary: bool = True
+    ) -> tuple[str, ...]:
+        """Return the schemas to search for a name qualified by `given`, if any; raises 42501 without USAGE.
+
+        A bare name is sought in the schemas of the path that the user may use. Unless the path lists them, the
+        temporary schema comes first, and then pg_catalog. Only relations and types are sought in the former.
+        """
         if given is None:
-            return self.usable(catalog, self.search_path)
+            path = self.usable(catalog, self.search_path)
+            if "pg_catalog" not in path:
+                at = int(path[:1] == (self.temporary,) and "pg_temp" not in path)
+                path = (*path[:at], "pg_catalog", *path[at:])
+            if self.temporary and not finds_temporary:
+                return tuple(name for name in path if name != self.temporary)
+            return path
         found = self.usable(catalog, (self.temporary if given == "pg_temp" else given,))
         if not found and (schema := catalog.schema(given, self.database_id)):
             error = denied(schema)
@@ -360,6 +372,11 @@ class SessionInfo(msgspec.Struct):
         """Set the search path. The temporary schema is searched where `pg_temp` appears, or else first."""
         at = path.index("pg_temp") if "pg_temp" in path else 0
         self.search_path = (*path[:at], self.temporary, *path[at:]) if self.temporary else path
+
+
+def before_pg_catalog(schemas: tuple[str, ...]) -> tuple[str, ...]:
+    """Return those of the schemas to search for a bare name whose objects hide the built-in ones."""
+    return schemas[: schemas.index("pg_catalog")]
 
 
 class VirtualColumn(msgspec.Struct, frozen=True):
@@ -489,15 +506,18 @@ def untracked(fn: Callable[..., Any]) -> Callable[..., Any]:
 
 
 class NameSource(Protocol):
-    """Resolves built-in function names, which are not in the stored catalog, and qualifies relation names."""
+    """Knows the names of built-in functions and operators, which are not in the stored catalog."""
+
+    def built_in_functions(
+        self, context: CatalogContext, parts: Sequence[str]
+    ) -> Iterable[tuple[tuple[int, ...], int]]:
+        """Yield the argument types and the oid of each built-in function that has a possibly qualified name."""
 
     def oid_of(self, context: CatalogContext, kind: str, name: str) -> int:
-        """Return the oid of the built-in object `name`, for the reg* type `kind`, such as regproc or regprocedure."""
+        """Return the oid of an operator, for the type `kind`, which is regoper or regoperator."""
 
     def name_of(self, context: CatalogContext, kind: str, oid: int) -> str | None:
-        """Return the text of an oid as the reg* type `kind`, such as regclass or regproc, or None if there is no such
-        object.
-        """
+        """Return the text of a built-in function or operator as the reg* type `kind`, or None if there is none."""
 
 
 class VirtualSchemas:

@@ -56,7 +56,7 @@ async def set_constraints(
 def _find(catalog: Catalog, info: SessionInfo, name: ast.Name, *, deferred: bool) -> list[int]:
     """Return the ids of the deferrable constraints with this name, from the first schema that has any."""
     untracked = catalog.tracking(None)  # later DDL need not abort the transaction
-    for schema_name in (name.schema,) if name.schema is not None else info.search_path:
+    for schema_name in info.schemas_to_search(catalog, name.schema):
         schema = catalog.schema(schema_name, info.database_id)
         if schema is None:
             if name.schema is not None:

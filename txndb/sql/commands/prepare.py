@@ -27,7 +27,7 @@ from txndb.sql.session.running.destinations import ToCursor
 from txndb.sql.session.running.runner import inner_source
 from txndb.sql.session.session import Session
 from txndb.sql.session.statement_kinds import PLANNED
-from txndb.sql.types.core import ROW_TYPES
+from txndb.sql.types.core import ROW_TYPES, reads_names
 
 
 async def prepare(
@@ -81,10 +81,11 @@ async def bind_arguments(
             f'wrong number of parameters for prepared statement "{node.name}"',
             detail=f"Expected {len(found.param_types)} parameters but got {len(node.args)}.",
         )
-    plain = all(isinstance(arg, ast.Literal) for arg in node.args)
-    async with (
-        nullcontext() if plain else session.context.using_newest_catalog(block)
-    ):  # functions check privileges
+    # Functions check privileges, and the literals of some types are names or labels.
+    is_plain = all(isinstance(arg, ast.Literal) for arg in node.args) and not any(
+        map(reads_names, found.param_types)
+    )
+    async with nullcontext() if is_plain else session.context.using_newest_catalog(block):
         values = session.context.constants(node.args if found.param_types else (), found.param_types)
     if found.constrained:
         values = await checked_values(session, found, values, block)

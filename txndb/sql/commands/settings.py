@@ -13,7 +13,6 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import (
-    PG_CATALOG_OID,
     DatabaseDesc,
     RoleDesc,
     SearchConfigurationDesc,
@@ -92,9 +91,7 @@ async def _qualified_configuration(session: Session, block: Block | None, value:
         if oid is None:
             raise SETTINGS["default_text_search_config"].invalid(value)
         stored = catalog.by_id(oid)
-        if isinstance(stored, SearchConfigurationDesc) and stored.schema_id == PG_CATALOG_OID:
-            return f"pg_catalog.{qualified(catalog, stored)}"
-        return qualified(catalog, stored, ()) if isinstance(stored, SearchConfigurationDesc) else value
+        return qualified(catalog, stored) if isinstance(stored, SearchConfigurationDesc) else value
 
 
 def _set_value(node: ast.SetParameter) -> str | None:

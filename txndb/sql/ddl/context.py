@@ -39,7 +39,7 @@ from txndb.sql.catalog.snapshot import Catalog, Change, Relation
 from txndb.sql.catalog.store import garbage_key, in_batches, load_catalog, read_version, write_changes
 from txndb.sql.catalog.templates import TemplateSnapshot
 from txndb.sql.catalog.uses import is_harmless
-from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
+from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualSchemas
 from txndb.sql.ddl.lookup import place_of
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.routine_runtime import routines_of
@@ -293,6 +293,11 @@ class DdlContext:
         if not all(is_harmless(committed.get(one.id), one) for one in (table, *related)):
             return None
         return self.txn.unlocked_view()
+
+    @property
+    def naming(self) -> CatalogContext:
+        """The context in which messages print names. These look-ups conflict with no other DDL."""
+        return CatalogContext(self.catalog.tracking(None), self.info, virtual=self.virtual)
 
     def statement(self, catalog: Catalog | None = None) -> BindContext:
         """Return a new context for binding expressions as the current user."""

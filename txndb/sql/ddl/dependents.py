@@ -31,9 +31,9 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 from txndb.sql.catalog.inheritance import table_of
-from txndb.sql.catalog.signatures import qualified, signature_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import sequence_key
+from txndb.sql.catalog.visibility import printed_name, signature_of
 from txndb.sql.ddl.context import VISIT_STEPS, DdlContext
 from txndb.sql.ddl.index_data.backfill import without_primary_key
 from txndb.sql.ddl.index_data.index_columns import drop_unused_columns
@@ -56,9 +56,9 @@ def describe(c: DdlContext, address: Address) -> str:
     """Return the description of an object, or of a part of one such as a column or an index, for error messages."""
     found = c.catalog.descriptors[address.object_id]
     if isinstance(found, FunctionDesc):
-        whole = f"function {signature_of(c.catalog, found)}"
+        whole = f"function {signature_of(c.naming, found)}"
     elif isinstance(found, TableDesc | ViewDesc | SequenceDesc | TypeDesc | SearchDesc):
-        whole = f"{noun(found)} {qualified(c.catalog, found, c.info.search_path)}"
+        whole = f"{noun(found)} {printed_name(c.naming, found)}"
     else:
         whole = f"{found.KIND.name} {found.name}"
     if address.part not in PARTS:

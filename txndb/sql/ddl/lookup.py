@@ -14,7 +14,8 @@ from txndb.sql.catalog.descriptors import (
     undefined_column,
 )
 from txndb.sql.catalog.snapshot import Catalog, Relation
-from txndb.sql.catalog.virtual import SessionInfo
+from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualTable
+from txndb.sql.catalog.visibility import NamedIndex, find_relation
 from txndb.sql.parse import ast
 
 
@@ -24,14 +25,13 @@ def schema_id_of(catalog: Catalog, info: SessionInfo, name: ast.Name) -> int:
     If no schema of the search path has that name, return the first schema that exists, or else 0.
     """
     must_be_here(info, name)
-    first = 0
-    for schema in info.schemas_to_search(catalog, name.schema):
-        found = catalog.schema(schema, info.database_id)
-        if found is not None:
-            if catalog.name_taken(info.database_id, found.id, name.name):
-                return found.id
-            first = first or found.id
-    return first
+    schemas = info.schemas_to_search(catalog, name.schema)
+    found = find_relation(CatalogContext(catalog, info), name.parts)
+    if isinstance(found, NamedIndex):
+        return found.table.schema_id
+    if found is not None and not isinstance(found, VirtualTable):
+        return found.schema_id
+    return next((schema.id for schema in catalog.schemas_named(info.database_id, schemas)), 0)
 
 
 def place_of(catalog: Catalog, info: SessionInfo, name: ast.Name) -> tuple[int, str, int]:

@@ -18,11 +18,9 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
-from txndb.sql.catalog.names import find_stored_type
 from txndb.sql.catalog.not_nulls import domain_not_null, not_null_column
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.tablespaces import find_tablespace
-from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.integrity.not_nulls import with_not_null_changed
 from txndb.sql.ddl.lookup import column_of
@@ -36,7 +34,7 @@ from txndb.sql.ddl.objects.large_objects import (
 )
 from txndb.sql.ddl.objects.subscriptions import find_subscription, rename_subscription
 from txndb.sql.ddl.objects.text_search import SEARCH_KINDS, find_search_object, rename_search_object
-from txndb.sql.ddl.objects.types import find_type_named
+from txndb.sql.ddl.objects.types import find_type_named, maybe_type
 from txndb.sql.ddl.options import record
 from txndb.sql.ddl.owners import hand_over
 from txndb.sql.ddl.placement.tablespaces import rename_tablespace
@@ -252,7 +250,7 @@ def _comment_column(c: DdlContext, name: ast.Name, text: str) -> Descriptor:
         raise sql_error(SqlState.SYNTAX_ERROR, "column name must be qualified")
     relation = ast.Name(name.parts[:-1], pos=name.pos)
     found = c.relation(relation)
-    type_ = None if found else find_stored_type(CatalogContext(c.catalog, c.info), relation.parts)
+    type_ = None if found else maybe_type(c, relation)
     if (holder := found or type_) is not None:
         c.acl_checker.must_own(holder)
     if type_ is not None and type_.composite:

@@ -27,13 +27,14 @@ from txndb.sql.catalog.descriptors import (
     SequenceDesc,
     TableDesc,
     TriggerDesc,
+    TypeDesc,
     ViewDesc,
     column_type,
 )
-from txndb.sql.catalog.names import find_stored_type
 from txndb.sql.catalog.rowtypes import as_fields, attributes_of, row_type_of
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.virtual import CatalogContext, VirtualTable
+from txndb.sql.catalog.virtual import VirtualTable
+from txndb.sql.catalog.visibility import find_user_type
 from txndb.sql.functions import resolve
 from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast, parse
@@ -102,10 +103,10 @@ def declared_type(bind_context: BindContext, node: ast.TypeName | TypeOfColumn) 
     *table, name = node.parts
     if not table:
         raise sql_error(SqlState.SYNTAX_ERROR, f'invalid type name "{name}%TYPE"', position=node.pos)
-    stored = find_stored_type(CatalogContext(bind_context.catalog, bind_context.info), table)
+    stored = find_user_type(bind_context.naming, table)
     owner = (
         stored
-        if stored is not None and stored.composite
+        if isinstance(stored, TypeDesc) and stored.composite
         else bind_context.find_relation(ast.Name(tuple(table)))
     )
     if isinstance(owner, SequenceDesc):

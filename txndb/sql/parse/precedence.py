@@ -188,7 +188,7 @@ def _binary(op: Infix, left: ast.Expr, right: ast.Expr) -> ast.Expr:
     if op.level == IS:
         return ast.IsDistinct(left, right, op.op == "IS NOT DISTINCT FROM", pos=op.pos)
     if op.level == AT:
-        return ast.FunctionCall(("timezone",), (right, left), pos=op.pos)
+        return ast.FunctionCall(("timezone",), (right, left), oid=ast.BUILT_IN, pos=op.pos)
     return ast.Binary(op.op, left, right, schema=op.schema, pos=op.pos)
 
 

@@ -11,10 +11,12 @@ from contextlib import closing
 from functools import partial
 from typing import Any, Final, Protocol, cast
 
+from msgspec.structs import replace
+
 from txndb.errors import TxndbError, drop_tracebacks, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.catalog.signatures import signature_of
+from txndb.sql.catalog.visibility import signature_of
 from txndb.sql.executor.executable import Executable
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import CallProcedure, Do
@@ -68,11 +70,9 @@ class Interpreter:
     def where(self) -> str:
         """Return this call's line of an error's CONTEXT, which names the function, line number and statement."""
         function = self._function
-        name = (
-            signature_of(self._call_stack.context.functions.catalog, function)
-            if function.id
-            else function.name
-        )
+        context = self._call_stack.context.functions
+        naming = replace(context, catalog=context.catalog.tracking(None))
+        name = signature_of(naming, function) if function.id else function.name
         return f"PL/pgSQL function {name} line {self._at.line} at {self._at.title}"
 
     def run(self) -> Datum:

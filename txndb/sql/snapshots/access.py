@@ -10,12 +10,11 @@ from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.historical import historical_policies
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import storage_tables_of
-from txndb.sql.catalog.names import by_oid
+from txndb.sql.catalog.names import by_oid, relation_by_oid
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import parse
-from txndb.sql.system.functions import relation_by_oid
 from txndb.sql.types.text.strings import quote_ident
 
 

@@ -27,11 +27,11 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
-from txndb.sql.catalog.extensions import function_qualifier, type_prefix
-from txndb.sql.catalog.names import CatalogNames, by_oid, stored_type_name, type_is_visible
+from txndb.sql.catalog.names import CatalogNames, by_oid, relation_by_oid, relation_name, stored_type_name
 from txndb.sql.catalog.parameters import SETTINGS, boolean
 from txndb.sql.catalog.part_oids import check_part
 from txndb.sql.catalog.virtual import CatalogContext, session_of
+from txndb.sql.catalog.visibility import relation_is_visible, type_is_visible, type_prefix
 from txndb.sql.functions.definition import CatalogFunction, added
 from txndb.sql.functions.lookup import by_name_or_oid
 from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION, words
@@ -43,6 +43,7 @@ from txndb.sql.system.lookup import (
     namespace_name,
     require_column,
 )
+from txndb.sql.system.names import built_in_qualifier
 from txndb.sql.system.objects import (
     BOUND_OF,
     DEFAULT_TABLESPACE,
@@ -91,6 +92,7 @@ from txndb.sql.types.core import (
     USER_TYPES,
     VOID,
     array_of,
+    find_type,
     format_type,
     type_owner,
 )
@@ -101,56 +103,20 @@ from txndb.sql.types.text.strings import quote_ident
 
 _EPOCH_2000_US: Final = 946_684_800_000_000
 
-Relation = tuple[str, str]
-"""The schema and the name of a relation."""
-
-
-def relation_by_oid(context: CatalogContext, oid: int) -> Relation | None:
-    """Return the schema and the name of a relation, index or system relation of the session's database."""
-    catalog = context.catalog
-    found = by_oid(context, oid)
-    if isinstance(found, TableDesc | ViewDesc | SequenceDesc) or (
-        isinstance(found, TypeDesc) and found.composite
-    ):
-        return catalog.descriptors[found.schema_id].name, found.name
-    if (indexed := catalog.index_by_id(oid)) and indexed[0].database_id == context.info.database_id:
-        return catalog.descriptors[indexed[0].schema_id].name, indexed[1].name
-    table = context.virtual.by_oid(oid)
-    return None if table is None else (table.schema, table.name)
-
 
 def table_is_visible(context: CatalogContext, oid: int) -> bool | None:
-    """Implement pg_table_is_visible: return whether the search path finds this relation by its unqualified name.
-
-    Return None if no relation has this oid.
-    """
-    found = relation_by_oid(context, oid)
-    if found is None:
-        return None
-    schema, name = found
-    path = context.info.search_path
-    for candidate in path if "pg_catalog" in path else ("pg_catalog", *path):
-        if candidate == schema:
-            return True
-        if _exists(context, candidate, name):
-            return False
-    return False
+    """Implement pg_table_is_visible. Return None if no relation has this oid."""
+    parts = relation_by_oid(context, oid)
+    return None if parts is None else relation_is_visible(context, parts[1], oid)
 
 
-def _exists(context: CatalogContext, schema: str, name: str) -> bool:
-    if context.virtual.find(schema, name) is not None:
-        return True
-    found = context.catalog.schema(schema, context.info.database_id)
-    return found is not None and context.catalog.name_taken(context.info.database_id, found.id, name)
-
-
-def relation_name(context: CatalogContext, oid: int) -> str | None:
-    """A relation's name, qualified where the search path does not find it; None when there is none."""
-    found = relation_by_oid(context, oid)
-    if found is None:
-        return None
-    name = quote_ident(found[1])
-    return name if table_is_visible(context, oid) else f"{quote_ident(found[0])}.{name}"
+def _type_is_visible(context: CatalogContext, oid: int) -> bool | None:
+    exists = by_oid(context, type_owner(oid)) if oid >= USER_TYPES else find_type(oid)
+    return (
+        None
+        if exists is None and find_row(context, "pg_type", oid=oid) is None
+        else type_is_visible(context, oid)
+    )
 
 
 # --- definitions
@@ -188,7 +154,9 @@ def _index_definition(context: CatalogContext, oid: int, column: int = 0, pretty
         return None
     table, index = found
     if column == 0:
-        schema = "" if pretty and table_is_visible(context, oid) else namespace_name(context, table.schema_id)
+        schema = (
+            "" if pretty and table_is_visible(context, table.id) else namespace_name(context, table.schema_id)
+        )
         return index_definition(context, table, index, schema, pretty)
     exists = 0 < column <= len(index.columns + index.include)
     return index_column(context, table, index, column - 1, pretty) if exists else ""
@@ -327,16 +295,14 @@ def _other_temporary(context: CatalogContext, oid: int) -> bool:
 
 
 def _current_schemas(context: CatalogContext, implicit: bool) -> list[str]:
-    stored = [
-        s
-        for s in context.info.schemas_to_search(context.catalog, None)
-        if (implicit or s != context.info.temporary)
-        and (context.catalog.schema(s, context.info.database_id) is not None or s in SCHEMA_OIDS)
+    info = context.info
+    implied = {info.temporary: "pg_temp", "pg_catalog": "pg_catalog"}
+    unlisted = {name for name, listed in implied.items() if not implicit and listed not in info.search_path}
+    return [
+        name
+        for name in dict.fromkeys(info.schemas_to_search(context.catalog, None))
+        if name not in unlisted and (name in SCHEMA_OIDS or context.catalog.schema(name, info.database_id))
     ]
-    if not implicit or "pg_catalog" in stored:
-        return stored
-    temporary = [s for s in stored if s == context.info.temporary]
-    return [*temporary, "pg_catalog", *stored[len(temporary) :]]
 
 
 def _setting(context: CatalogContext, name: str, missing_ok: bool = False) -> str | None:
@@ -442,7 +408,7 @@ def _described() -> Rows:
         yield f(name, (OID,), TEXT, _constant(None))
     yield f("pg_relation_is_publishable", (REGCLASS,), BOOL, _publishable)
     yield f("pg_table_is_visible", (OID,), BOOL, table_is_visible)
-    yield f("pg_type_is_visible", (OID,), BOOL, type_is_visible)
+    yield f("pg_type_is_visible", (OID,), BOOL, _type_is_visible)
     yield f("acldefault", (CHAR_INTERNAL, OID), array_of(ACLITEM), _default_acl)
     yield f("oidvectortypes", (OIDVECTOR,), TEXT, _type_list)
     for kind, prefix in _VISIBLE_KINDS.items():
@@ -641,9 +607,9 @@ def function_functions(builtins: Builtins) -> list[CatalogFunction]:
             part for part in (type_names(found.args[:-1]), f"VARIADIC {type_names(found.args[-1:])}") if part
         )
 
-    def function_is_visible(context: CatalogContext, oid: int) -> bool:
+    def function_is_visible(context: CatalogContext, oid: int) -> bool | None:
         found = builtins.by_oid.get(oid)
-        return not (found and found.extension and function_qualifier(context, found.extension, found.name))
+        return None if found is None else not built_in_qualifier(context, found)
 
     return [
         CatalogFunction("pg_function_is_visible", (OID,), BOOL, function_is_visible),

@@ -68,12 +68,6 @@ def namespace_name(context: CatalogContext, oid: int) -> str:
     return fixed.get(oid) or context.catalog.descriptors[oid].name
 
 
-def full_path(context: CatalogContext) -> tuple[str, ...]:
-    """Return the search path, with pg_catalog prepended unless it is listed explicitly."""
-    path = context.info.search_path
-    return path if "pg_catalog" in path else ("pg_catalog", *path)
-
-
 def is_visible(relation: str, prefix: str, context: CatalogContext, oid: int) -> bool | None:
     """Return whether the search path finds an object by its unqualified name, or None if the oid is unknown.
 
@@ -86,7 +80,7 @@ def is_visible(relation: str, prefix: str, context: CatalogContext, oid: int) ->
     others = {"opr": ("oprleft", "oprright"), "opc": ("opcmethod",), "opf": ("opfmethod",)}.get(prefix, ())
     namesakes = find_rows(context, relation, **{column: row[column] for column in (f"{prefix}name", *others)})
     schema_ids = {one[f"{prefix}namespace"] for one in namesakes}
-    for name in full_path(context):
+    for name in context.info.schemas_to_search(context.catalog, None, finds_temporary=False):
         schema = context.catalog.schema(name, context.info.database_id)
         schema_id = PG_CATALOG_OID if name == "pg_catalog" else schema and schema.id
         if schema_id in schema_ids:

@@ -19,7 +19,6 @@ from txndb.sql.functions.definition import CatalogFunction, added
 from txndb.sql.system.lookup import (
     find_row,
     find_rows,
-    full_path,
     is_visible,
     must_find_row,
     namespace_name,
@@ -96,9 +95,7 @@ def _relation(context: CatalogContext, row: Row) -> Identity:
     kind = _RELATION_TYPES[row["relkind"]]
     schema = namespace_name(context, row["relnamespace"])
     names = [schema, row["relname"]]
-    shown = CatalogNames(context).name_of("regclass", row["oid"]) or _dotted(
-        *names[schema in full_path(context) :]
-    )
+    shown = CatalogNames(context).name_of("regclass", row["oid"]) or _dotted(*names[schema == "pg_catalog" :])
     return Identity(kind, f"{kind} {shown}", _dotted(*names), names, [], *names)
 
 
@@ -390,7 +387,10 @@ def _address(
     arguments = types(arguments) if relation in ("pg_proc", "pg_operator", "pg_cast") else arguments
     known = _addresses(context, relation)
     at = int(relation in ("pg_opclass", "pg_opfamily"))
-    for candidate in (names, *([*names[:at], schema, *names[at:]] for schema in full_path(context))):
+    path = context.info.schemas_to_search(
+        context.catalog, None, finds_temporary=relation in ("pg_class", "pg_type")
+    )
+    for candidate in (names, *([*names[:at], schema, *names[at:]] for schema in path)):
         if (found := known.get((kind, *candidate, "", *arguments))) is not None:
             return catalog_oid(relation), found, 0
     codes = {

@@ -41,7 +41,7 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
     recorded,
 )
-from txndb.sql.catalog.extensions import member_prefix, type_prefix
+from txndb.sql.catalog.extensions import member_prefix
 from txndb.sql.catalog.inheritance import (
     parent_index,
     parents_with_check,
@@ -58,6 +58,7 @@ from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.tablespaces import tablespace_oid
 from txndb.sql.catalog.templates import listed_databases
 from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.catalog.visibility import type_prefix
 from txndb.sql.functions.lookup import declared_operator
 from txndb.sql.parse.column_names import output_name
 from txndb.sql.parse.deparse import deparse_element

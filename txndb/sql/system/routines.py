@@ -10,11 +10,12 @@ from typing import Any, Final
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.printing import body_statements, definition_sql
 from txndb.sql.catalog.descriptors import ALWAYS_NULL, ArgumentDesc, Callee, ColumnDesc, FunctionDesc
-from txndb.sql.catalog.extensions import extension_schema, type_prefix
+from txndb.sql.catalog.extensions import extension_schema
 from txndb.sql.catalog.name_lists import split_names
 from txndb.sql.catalog.names import by_oid
-from txndb.sql.catalog.signatures import argument_oid, argument_type, qualified
+from txndb.sql.catalog.signatures import argument_oid, qualified
 from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.catalog.visibility import is_visible, type_name
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.builtin import LANGUAGES, Builtins
 from txndb.sql.system.objects import qualified_name, schema_name, specific_name, yes
@@ -162,8 +163,7 @@ def info_parameters(view: View, function: FunctionDesc) -> Iterator[Row]:
 
 
 def _type_name(context: CatalogContext, argument: ArgumentDesc) -> str:
-    prefix = type_prefix(context, argument_oid(context.catalog, argument))
-    return prefix + argument_type(context.catalog, argument, context.info.search_path)
+    return type_name(context, argument_oid(context.catalog, argument))
 
 
 def _named(context: CatalogContext, argument: ArgumentDesc) -> str:
@@ -237,7 +237,7 @@ def function_definition(context: CatalogContext, f: FunctionDesc) -> str:
         f"ROWS {f.rows:g}" * (f.rows != 1000),
     )
     lines = (
-        f"CREATE OR REPLACE {f.kind.upper()} {qualified(context.catalog, f, ())}({_arguments(context, f)})",
+        f"CREATE OR REPLACE {f.kind.upper()} {qualified(context.catalog, f)}({_arguments(context, f)})",
         "" if f.procedure else f"RETURNS {_result(context, f)}",
         f"LANGUAGE {f.language}",
         " ".join(filter(None, options)),
@@ -250,17 +250,13 @@ def function_definition(context: CatalogContext, f: FunctionDesc) -> str:
     return "\n ".join(filter(None, lines)) + f"\n{body}\n"
 
 
-def _is_visible(context: CatalogContext, function: FunctionDesc) -> bool:
-    return context.catalog.descriptors[function.schema_id].name in context.info.search_path
-
-
 _OF_STORED: Final[dict[str, Callable[[CatalogContext, FunctionDesc], Datum]]] = {
     "pg_get_function_result": _result,
     "pg_get_function_arguments": _arguments,
     "pg_get_function_identity_arguments": partial(_arguments, defaults=False),
     "pg_get_function_sqlbody": _standard_body,
     "pg_get_functiondef": function_definition,
-    "pg_function_is_visible": _is_visible,
+    "pg_function_is_visible": is_visible,
 }
 
 

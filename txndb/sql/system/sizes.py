@@ -24,7 +24,7 @@ from txndb.sql.catalog.descriptors import (
     TablespaceDesc,
     encode_descriptor,
 )
-from txndb.sql.catalog.names import by_oid
+from txndb.sql.catalog.names import by_oid, relation_by_oid
 from txndb.sql.catalog.store import sequence_key
 from txndb.sql.catalog.tablespaces import (
     BUILT_IN_TABLESPACES,
@@ -37,7 +37,6 @@ from txndb.sql.catalog.templates import database_or_template
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.functions.lookup import by_name_or_oid
-from txndb.sql.system.functions import relation_by_oid
 from txndb.sql.types.core import ANY, INT8, REGCLASS, TEXT
 
 _FORKS: Final = ("main", "fsm", "vm", "init")

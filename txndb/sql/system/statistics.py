@@ -9,8 +9,8 @@ from typing import Final
 from txndb.sql.binder.printing import SqlRestorer
 from txndb.sql.catalog.descriptors import StatisticsDesc, TableDesc
 from txndb.sql.catalog.inheritance import table_of, visible_columns
-from txndb.sql.catalog.signatures import qualified
 from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.catalog.visibility import printed_name
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.parse import ast
 from txndb.sql.parse.deparse import deparse_element
@@ -55,7 +55,7 @@ def statistics_definition(context: CatalogContext, table: TableDesc, one: Statis
     """Return the CREATE STATISTICS statement of a statistics object."""
     name = ".".join(map(quote_ident, (context.catalog.descriptors[table.schema_id].name, one.name)))
     kinds = f" ({', '.join(one.kinds)})" if one.kinds else ""
-    source = qualified(context.catalog, table, context.info.search_path)
+    source = printed_name(context, table)
     return f"CREATE STATISTICS {name}{kinds} ON {_columns_text(context, table, one)} FROM {source}"
 
 

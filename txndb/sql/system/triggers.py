@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Final, cast
 
 from txndb.sql.binder.printing import definition_sql
@@ -19,6 +19,7 @@ from txndb.sql.catalog.part_oids import disabled_key_part
 from txndb.sql.catalog.signatures import qualified
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.catalog.visibility import printed_name
 from txndb.sql.system.builtin import function_oid
 from txndb.sql.system.lookup import find_row
 from txndb.sql.system.objects import schema_name
@@ -104,9 +105,9 @@ def _timing(trigger: TriggerDesc) -> str:
     return trigger.timing.replace("INSTEAD", "INSTEAD OF")
 
 
-def _action(catalog: Catalog, trigger: TriggerDesc, path: Sequence[str]) -> str:
-    name = trigger.built_in or qualified(
-        catalog, cast(FunctionDesc, catalog.by_id(trigger.function_id)), path
+def _action(context: CatalogContext, trigger: TriggerDesc) -> str:
+    name = trigger.built_in or printed_name(
+        context, cast(FunctionDesc, context.catalog.by_id(trigger.function_id))
     )
     return f"EXECUTE FUNCTION {name}({', '.join(map(quote_literal, trigger.arguments))})"
 
@@ -132,7 +133,7 @@ def info_triggers(view: View, owner: TableDesc | ViewDesc) -> Iterator[Row]:
                 "event_manipulation": event,
                 "action_order": order[kind],
                 "action_condition": t.when and later(definition_sql, t.when, owner),
-                "action_statement": _action(view.catalog, t, ("public",)),
+                "action_statement": later(_action, t),
                 "action_orientation": "ROW" if t.for_each_row else "STATEMENT",
                 "action_timing": _timing(t),
                 "action_reference_old_table": t.old_table or None,
@@ -155,7 +156,7 @@ def trigger_definition_by_oid(context: CatalogContext, oid: int, pretty: bool = 
     assert isinstance(owner, TableDesc | ViewDesc)
     if row["tgisinternal"]:
         events = " OR ".join(_KEY_EVENTS)
-        name = qualified(context.catalog, owner, context.info.search_path)
+        name = printed_name(context, owner)
         return f"CREATE CONSTRAINT TRIGGER {quote_ident(row['tgname'])} AFTER {events} ON {name} FOR EACH ROW"
     return trigger_definition(context, owner, next(one for one in owner.triggers if one.id == oid), pretty)
 
@@ -164,7 +165,6 @@ def trigger_definition(
     context: CatalogContext, owner: TableDesc | ViewDesc, t: TriggerDesc, pretty: bool = False
 ) -> str:
     """Return the CREATE TRIGGER statement of a trigger."""
-    path = context.info.search_path
     names = {column.position: quote_ident(column.name) for column in owner.columns}
     columns = f" OF {', '.join(names[position] for position in t.columns)}" * bool(t.columns)
     tables = [
@@ -175,11 +175,11 @@ def trigger_definition(
     parts = (
         f"CREATE {'CONSTRAINT ' * t.constraint}TRIGGER {quote_ident(t.name)} {_timing(t)}",
         " OR ".join(event + columns * (event == "UPDATE") for event in _BITS if event in t.events),
-        f"ON {qualified(context.catalog, owner, path if pretty else ())}",
+        f"ON {printed_name(context, owner) if pretty else qualified(context.catalog, owner)}",
         _DEFERRALS[t.deferral] * t.constraint,
         *(["REFERENCING", *tables] if tables else ()),
         f"FOR EACH {'ROW' if t.for_each_row else 'STATEMENT'}",
         t.when and f"WHEN ({definition_sql(context, t.when, owner, pretty)})",
-        _action(context.catalog, t, path),
+        _action(context, t),
     )
     return " ".join(filter(None, parts))

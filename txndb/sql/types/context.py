@@ -25,6 +25,9 @@ class Names(Protocol):
     Where a method takes `kind`, it is the name of the reg* type, such as "regclass", "regtype" or "regproc".
     """
 
+    def may_hide_built_ins(self) -> bool:
+        """Whether the search path lists pg_catalog after another schema."""
+
     def oid_of(self, kind: str, name: str) -> int:
         """The OID of a name; raises the SQL error for an unknown one."""
 

@@ -79,13 +79,18 @@ INPUT_ERRORS: Final = ("22", "23", "3F", "42")
 """The classes of the errors by which a type rejects its input: bad data, a domain's constraint, or an unknown name."""
 
 
+def _finds_built_ins(ctx: EvalContext) -> bool:
+    """Return whether the name of a built-in object means that object, so that the catalog need not be asked."""
+    return ctx.names is None or not ctx.names.may_hide_built_ins()
+
+
 def _reg_parser(kind: str) -> Parser:
     def parse(text: str, ctx: EvalContext) -> int:
         if text == "-":
             return 0
         if text.isascii() and text.isdigit():
             return int(text_parser(OID)(text, ctx))
-        if kind in SEARCH_NAMES and (oid := built_in_oid(kind, text)):
+        if kind in SEARCH_NAMES and _finds_built_ins(ctx) and (oid := built_in_oid(kind, text)):
             return oid
         if ctx.names is None:
             raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f"{kind} needs a catalog to resolve {text!r}")
@@ -293,7 +298,7 @@ def _reg_formatter(sql_type: SqlType, ctx: EvalContext) -> Formatter:
     def render(value: int) -> str:
         if value == 0:
             return "-"
-        if value in search_names:
+        if value in search_names and _finds_built_ins(ctx):
             return search_names[value]
         name = ctx.names.name_of(kind, value) if ctx.names is not None else None
         if name is None and kind == "regtype" and find_type(value) is not None:

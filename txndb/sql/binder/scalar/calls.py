@@ -25,6 +25,7 @@ from txndb.sql.catalog.descriptors import ROWID, ArgumentDesc, FunctionDesc, Typ
 from txndb.sql.catalog.extensions import may_name_built_in
 from txndb.sql.catalog.rowtypes import fields_of, use_type
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.visibility import find_user_type
 from txndb.sql.functions.json_records import populated, populated_rows
 from txndb.sql.functions.lookup import missing
 from txndb.sql.functions.registry import AGGREGATES, FUNCTIONS
@@ -143,11 +144,7 @@ def _constructed_type(st: BindContext, node: ast.FunctionCall) -> TypeDesc | Non
     if node.oid:
         stored = None if node.oid == ast.BUILT_IN else st.catalog.by_id(node.oid)
     else:
-        here = st.info.database_id
-        schemas = st.catalog.schemas_named(here, st.schemas_of(node.name, node.pos))
-        stored = next(
-            filter(None, (st.catalog.type(here, node.name[-1], schema.id) for schema in schemas)), None
-        )
+        stored = find_user_type(st.naming_for(node.name, node.pos), node.name)
     return stored if isinstance(stored, TypeDesc) and stored.is_range else None
 
 

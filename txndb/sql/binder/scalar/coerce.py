@@ -28,10 +28,12 @@ from txndb.sql.binder.scalar.revisions import revised_input_cast, with_national_
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.definitions import node
+from txndb.sql.catalog.descriptors import TypeDesc
 from txndb.sql.catalog.extensions import names_member_type
 from txndb.sql.catalog.names import CatalogNames
 from txndb.sql.catalog.range_types import range_types
-from txndb.sql.catalog.rowtypes import fields_of, find_row_type
+from txndb.sql.catalog.rowtypes import fields_of, row_type_of
+from txndb.sql.catalog.visibility import find_user_type
 from txndb.sql.functions import resolve
 from txndb.sql.functions.definition import identity
 from txndb.sql.parse import ast
@@ -421,25 +423,14 @@ def _remembers_xid8(st: BindContext) -> bool:
 
 
 def _stored_type(st: BindContext, name: ast.TypeName) -> SqlType | None:
-    """Find a user-defined type, or a domain's base type. Built-in types take precedence."""
-    if name.parts[0] == "pg_catalog":
-        return None
-    catalog = st.catalog
-    info = st.info
-    for schema in st.type_schemas(name.parts, name.pos):
-        found = catalog.schema(schema, info.database_id)
-        stored = catalog.type(info.database_id, name.name, found.id) if found is not None else None
-        if stored is not None:
-            type_ = base_type(stored) if stored.base_oid else type_by_oid(stored.oid)
-            if name.array_dims and type_.element:
-                raise FeatureNotSupportedError(
-                    "arrays of domains over arrays are not supported", position=name.pos
-                )
-            return type_
-        rows = find_row_type(catalog, info, (schema, name.name))
-        if rows is not None:
-            return rows
-    return None
+    """Find a user-defined type, or a domain's base type. Return None if the name finds a built-in type or none."""
+    stored = find_user_type(st.naming_for(name.parts, name.pos), name.parts)
+    if not isinstance(stored, TypeDesc):
+        return None if stored is None else row_type_of(stored)
+    type_ = base_type(stored) if stored.base_oid else type_by_oid(stored.oid)
+    if name.array_dims and type_.element:
+        raise FeatureNotSupportedError("arrays of domains over arrays are not supported", position=name.pos)
+    return type_
 
 
 def retyped(st: BindContext, expr: Expr) -> Expr:

@@ -24,6 +24,7 @@ from txndb.sql.catalog.definitions import node
 from txndb.sql.catalog.descriptors import CollationDesc, ColumnDesc, TableDesc, recorded
 from txndb.sql.catalog.rowtypes import collation_of_fields, with_equality_of_fields
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.visibility import find_user_collation
 from txndb.sql.functions.definition import Function
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import (
@@ -43,7 +44,6 @@ from txndb.sql.types.collations import (
     CODE_POINT_COLLATIONS,
     DEFAULT,
     INDETERMINATE,
-    NEWER_COLLATIONS,
     Collation,
     built_in,
     derived,
@@ -65,10 +65,7 @@ def user_collation(st: BindContext, name: ast.Name) -> CollationDesc | None:
     found = st.catalog.by_id(name.oid) if name.oid else None
     if isinstance(found, CollationDesc):
         return found
-    schemas = st.catalog.schemas_named(st.info.database_id, st.schemas_of(name.parts, name.pos))
-    return next(
-        filter(None, (st.catalog.collation(st.info.database_id, name.name, one.id) for one in schemas)), None
-    )
+    return find_user_collation(st.naming_for(name.parts, name.pos), name.parts)
 
 
 def find_collation(st: BindContext, name: ast.Name, position: int = 0) -> Collation:
@@ -76,9 +73,8 @@ def find_collation(st: BindContext, name: ast.Name, position: int = 0) -> Collat
     if name.schema in (None, "pg_catalog") and not name.oid:
         if name.name == DEFAULT.name:
             return st.collation or DEFAULT
-        # Earlier releases let a user's collation have such a name. A name in a stored definition has no position.
-        may_be_hidden = name.name in NEWER_COLLATIONS and name.pos and not st.info.prefers_built_in_names
-        is_hidden = may_be_hidden and name.schema is None and user_collation(st, name) is not None
+        # A name in a stored definition has no position, and means the built-in collation.
+        is_hidden = name.pos and user_collation(st, name) is not None
         if not is_hidden and (found := built_in(name.name)) is not None:
             return found
     if (own := user_collation(st, name)) is None:

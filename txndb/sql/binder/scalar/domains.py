@@ -21,6 +21,7 @@ from txndb.sql.binder.scope import BindContext, BindsExprs, Scope
 from txndb.sql.catalog.definitions import node
 from txndb.sql.catalog.descriptors import TypeDesc, collation_of
 from txndb.sql.catalog.rowtypes import attributes_of
+from txndb.sql.catalog.visibility import find_user_type
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import And, Call, CheckElements, Col, Const, Expr, IsTest, Let, Operand, transform
 from txndb.sql.types.core import BOOL, ROW_TYPES, SqlType, element_of, type_by_oid
@@ -34,10 +35,8 @@ def find_domain(st: BindContext, name: ast.TypeName) -> TypeDesc | None:
     if name.oid:
         stored = st.catalog.type_by_oid(name.oid)
         return stored if stored is not None and stored.base_oid else None
-    for schema in st.catalog.schemas_named(st.info.database_id, st.type_schemas(name.parts, name.pos)):
-        if stored := st.catalog.type(st.info.database_id, name.name, schema.id):
-            return stored if stored.base_oid else None
-    return None
+    found = find_user_type(st.naming_for(name.parts, name.pos), name.parts)
+    return found if isinstance(found, TypeDesc) and found.base_oid else None
 
 
 def domain_of(st: BindContext, node: ast.Expr, bound: Expr) -> int:

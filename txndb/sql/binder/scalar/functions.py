@@ -236,7 +236,7 @@ def note_member(st: BindContext, node: ast.Expr) -> None:
     extension = st.used_extension
     st.used_extension = ""
     if isinstance(node, ast.Operation) and node.schema:
-        st.schemas_of((node.schema, node.op), node.pos)
+        st.naming_for((node.schema, node.op), node.pos)
         if not extension or extension_schema(st.naming, extension) != node.schema:
             raise sql_error(
                 SqlState.UNDEFINED_FUNCTION,

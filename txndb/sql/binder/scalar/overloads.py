@@ -18,7 +18,8 @@ from txndb.sql import functions as builtin
 from txndb.sql.binder.scalar.functions import SET_RETURNING, argument_names, set_returning
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import FunctionDesc
-from txndb.sql.catalog.extensions import may_name_built_in, schemas_before
+from txndb.sql.catalog.extensions import may_name_built_in
+from txndb.sql.catalog.visibility import built_in_rank, find_functions
 from txndb.sql.functions import resolve
 from txndb.sql.functions.definition import Builtin
 from txndb.sql.functions.lookup import not_unique, resolve_set
@@ -57,23 +58,11 @@ class Overload(NamedTuple):
     rank: float = -1
 
 
-def _schema_ids(st: BindContext, parts: Sequence[str], path: Sequence[str]) -> list[int]:
-    """Return the ids of the schemas in the search path `path` that may hold the function named `parts`.
-
-    The temporary schema is left out unless the name is schema-qualified.
-    """
-    path = [name for name in path if len(parts) > 1 or name != st.info.temporary]
-    return [schema.id for schema in st.catalog.schemas_named(st.info.database_id, path)]
-
-
 def visible_functions(
     st: BindContext, parts: Sequence[str], position: int = 1
 ) -> list[tuple[int, FunctionDesc]]:
     """Return the functions that a name may refer to, each with its schema's rank in the search path."""
-    ids = _schema_ids(st, parts, st.schemas_of(parts, position))
-    here = st.info.database_id
-    name = parts[-1]
-    return [(ids.index(one), f) for one in dict.fromkeys(ids) for f in st.catalog.overloads(here, name, one)]
+    return find_functions(st.naming_for(parts, position), parts)
 
 
 def callable_functions(st: BindContext, call: ast.FunctionCall) -> list[tuple[int, FunctionDesc]]:
@@ -128,18 +117,6 @@ def _built_in(st: BindContext, call: ast.FunctionCall, actual: list[SqlType]) ->
     return None
 
 
-def _built_in_rank(st: BindContext, call: ast.FunctionCall) -> float:
-    """Return the search path rank of the built-in function that a call names. The lowest rank wins.
-
-    A pg_catalog function comes before every schema. An extension's function comes just after the schemas that precede
-    the extension in the search path.
-    """
-    if len(call.name) == 1 and call.name[0] not in EXTENSION_NAMES:
-        return -1
-    hiding = schemas_before(st.naming, FUNCTION_EXTENSIONS[call.name[-1]], st.schemas_of(call.name, call.pos))
-    return len(_schema_ids(st, call.name, hiding)) - 0.5
-
-
 def choose_overload(
     st: BindContext, call: ast.FunctionCall, actual: list[SqlType], domains: Sequence[int]
 ) -> Overload | None:
@@ -155,7 +132,7 @@ def choose_overload(
         yields = own.yields_to_users(st.info.prefers_built_in_names) or _is_not_installed(st, call.name[-1])
         if yields and (found := _best(call, candidates, actual, domains)):
             return found
-        candidates.append(Overload(None, own.args, rank=_built_in_rank(st, call)))
+        candidates.append(Overload(None, own.args, rank=built_in_rank(st.naming, call.name)))
     return _best(call, candidates, actual, domains)
 
 

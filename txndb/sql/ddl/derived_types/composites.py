@@ -8,14 +8,13 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, TypeDesc, ViewDesc, undefined_column
-from txndb.sql.catalog.names import find_stored_type
 from txndb.sql.catalog.readset import row_types_in
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import check_type_change, drop_objects
 from txndb.sql.ddl.objects.collations import named_collation, with_collation
+from txndb.sql.ddl.objects.types import maybe_type
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.optimizer.routine_bodies import declared_type, located_in
 from txndb.sql.parse import ast
@@ -74,7 +73,7 @@ def _with_attribute(c: DdlContext, found: TypeDesc, node: ast.ColumnDef) -> Type
 
 async def alter_composite(c: DdlContext, node: AlterComposite) -> str:
     """Run ALTER TYPE … ADD, DROP, RENAME or ALTER ATTRIBUTE."""
-    found = find_stored_type(CatalogContext(c.catalog, c.info), node.name.parts)
+    found = maybe_type(c, node.name)
     if found is None or not found.composite:
         c.statement().find_relation(replace(node.name, pos=0))
         raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{node.name.name}" is not a composite type')

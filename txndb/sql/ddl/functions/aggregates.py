@@ -127,6 +127,6 @@ def _computation(
 
 
 def _callee(c: DdlContext, name: ast.TypeName, args: Sequence[Expr]) -> tuple[Callee, Call]:
-    c.statement().schemas_of(name.parts, name.pos)  # checks schema privileges, which the call below skips
+    c.statement().naming_for(name.parts, name.pos)  # checks schema privileges, which the call below skips
     call = plain_call(ExprBinder(c.statement(), Scope(), no_rows).applied(name.parts, args))
     return Callee(called_id(call), "" if called_id(call) else name.name), call

@@ -19,7 +19,8 @@ from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import ArgumentDesc, FunctionDesc
 from txndb.sql.catalog.name_lists import setting_text
-from txndb.sql.catalog.signatures import argument_type, signature_of
+from txndb.sql.catalog.signatures import argument_oid
+from txndb.sql.catalog.visibility import signature_of, type_name
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.expressions.definitions import define_argument_default, define_body
@@ -152,9 +153,7 @@ def _result(c: DdlContext, node: CreateRoutine, arguments: Sequence[ArgumentDesc
     if said is None:
         raise _invalid("function result type must be specified")
     if implied is not None and said != implied:
-        raise _invalid(
-            f"function result type must be {argument_type(c.catalog, implied)} because of OUT parameters"
-        )
+        raise _invalid(f"function result type must be {_type_name(c, implied)} because of OUT parameters")
     return said
 
 
@@ -336,7 +335,7 @@ def find_routine(
             raise sql_error(SqlState.AMBIGUOUS_FUNCTION, f'{word} name "{which.name}" is not unique')
         return found[0]
     given = [_typed_without_position(c, formal.type) for formal in which.formals if formal.mode != "o"]
-    spelled = f"{which.name}({', '.join(argument_type(c.catalog, one) for one in given)})"
+    spelled = f"{which.name}({', '.join(_type_name(c, one) for one in given)})"
     for function in found:
         if _types(given) in (_types(function.inputs), function.procedure and _types(function.arguments)):
             if function.kind not in kinds:
@@ -356,7 +355,7 @@ async def alter_routine(c: DdlContext, node: AlterRoutine) -> str:
     other = _same_signature(c, changed)
     if other is not None and other.id != changed.id:
         raise sql_error(
-            SqlState.DUPLICATE_FUNCTION, f"function {signature_of(c.catalog, other)} already exists"
+            SqlState.DUPLICATE_FUNCTION, f"function {signature_of(c.naming, other)} already exists"
         )
     c.apply([changed])
     return "COMMENT" if node.options[0].name == "comment" else f"ALTER {node.kind}"
@@ -381,3 +380,7 @@ async def drop_routines(c: DdlContext, node: DropRoutine) -> str:
             c.note(f"{error.message}, skipping")
     await drop_objects(c, found, cascade=node.cascade)
     return f"DROP {node.kind}"
+
+
+def _type_name(c: DdlContext, argument: ArgumentDesc) -> str:
+    return type_name(c.naming, argument_oid(c.catalog, argument))

@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import FunctionDesc, TableDesc
-from txndb.sql.catalog.signatures import signature_of
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.visibility import signature_of
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.expressions.inlining import inlined_functions
 
@@ -61,7 +61,7 @@ def _judge_again(c: DdlContext, function: FunctionDesc) -> None:
     if table := _table_that_uses(c, function):
         raise sql_error(
             SqlState.INVALID_OBJECT_DEFINITION,
-            f"function {signature_of(c.catalog, function)} must stay immutable",
+            f"function {signature_of(c.naming, function)} must stay immutable",
             detail=f'An index, a generated column or the partition key of table "{table.name}" uses it.',
             hint="Keep its body a simple immutable expression, or drop what uses it.",
         )
@@ -79,7 +79,7 @@ def _warn_if_mutable(c: DdlContext, was: FunctionDesc, function: FunctionDesc) -
     table = _table_that_uses(c, function)
     if table is not None and inlined_functions(c.statement(), function) is None:
         c.warn(
-            f"function {signature_of(c.catalog, function)} is not immutable, but an index, "
+            f"function {signature_of(c.naming, function)} is not immutable, but an index, "
             f'a generated column or the partition key of table "{table.name}" uses it'
         )
 

@@ -12,6 +12,7 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.scope import must_be_here, target_schema_id
 from txndb.sql.catalog.descriptors import EnumLabel, TypeDesc
+from txndb.sql.catalog.visibility import find_user_type
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.parse import ast
 
@@ -53,9 +54,8 @@ def _check_label(label: str) -> None:
 
 
 def maybe_type(c: DdlContext, name: ast.Name) -> TypeDesc | None:
-    here = c.info.database_id
-    schemas = c.catalog.schemas_named(here, c.info.schemas_to_search(c.catalog, name.schema))
-    return next(filter(None, (c.catalog.type(here, name.name, one.id) for one in schemas)), None)
+    found = find_user_type(c.statement().naming_for(name.parts, name.pos), name.parts)
+    return found if isinstance(found, TypeDesc) else None
 
 
 def find_type_named(c: DdlContext, name: ast.Name) -> TypeDesc:

@@ -46,7 +46,7 @@ def listed_schemas(c: DdlContext, objects: Sequence[PublicationObject]) -> list[
 
 def _find_schema(c: DdlContext, name: str | None) -> SchemaDesc:
     if name is None:
-        path = [entry for entry in c.info.search_path if entry != c.info.temporary]
+        path = [entry for entry in c.info.effective_path(c.catalog) if entry != c.info.temporary]
         for schema in c.catalog.schemas_named(c.info.database_id, path):
             return schema
         raise sql_error(SqlState.INVALID_SCHEMA_NAME, "no schema has been selected for CURRENT_SCHEMA")

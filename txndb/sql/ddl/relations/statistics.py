@@ -108,7 +108,9 @@ def _listed(c: DdlContext, table: TableDesc, node: CreateStatistics) -> Definiti
 async def change_statistics(c: DdlContext, node: ChangeStatistics) -> str:
     """Run ALTER, COMMENT ON or DROP STATISTICS."""
     for name in node.names:
-        if found := _find(c, [name.schema] if name.schema else c.info.search_path, name.name):
+        if found := _find(
+            c, c.info.schemas_to_search(c.catalog, name.schema, finds_temporary=False), name.name
+        ):
             table, old = found
             c.acl_checker.must_own(table, f"statistics object {old.name}")
             left = [_changed(c, table, one, node) if one is old else one for one in table.statistics]

@@ -84,7 +84,8 @@ def call_variadic(
 
 
 def _call(ctx: ParseContext, pos: int, name: str, *args: ast.Expr | None) -> ast.Expr:
-    return ast.FunctionCall((name,), tuple(a for a in args if a is not None), pos=pos)
+    """Return the call for a piece of SQL syntax, such as TRIM. No function of a user takes its place."""
+    return ast.FunctionCall((name,), tuple(a for a in args if a is not None), oid=ast.BUILT_IN, pos=pos)
 
 
 def extract(ctx: ParseContext, pos: int, field: ast.Expr, source: ast.Expr) -> ast.Expr:
