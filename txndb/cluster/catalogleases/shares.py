@@ -7,7 +7,7 @@ from typing import Final
 
 from txndb.clock import Clock
 from txndb.errors import InternalError, reasons
-from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp, make_timestamp
+from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp, make_timestamp, physical_us
 from txndb.sql.catalog.leases import Age, CatalogLease
 from txndb.sql.catalog.readset import LookupKey, is_list
 from txndb.sql.catalog.snapshot import Catalog
@@ -87,11 +87,12 @@ class UserLease(CatalogLease):
     has used (D9).
     """
 
-    __slots__ = ("_latest_use", "age", "held")
+    __slots__ = ("_began_us", "_latest_use", "age", "held")
 
     def __init__(self, latest_use: LatestUse, held: HeldLease, age: Age | None) -> None:
         super().__init__(held.catalog, held.catalog.version, held.not_before, TIMESTAMP_MAX)
         self._latest_use = latest_use
+        self._began_us = held.used_us
         self.held = held
         self.age = age
         """The age of the read-write transaction, or None for a snapshot."""
@@ -157,9 +158,12 @@ class UserLease(CatalogLease):
     def has_ended_for(self, key: LookupKey) -> bool:
         return self.held.ended.get(key, TIMESTAMP_MAX) != TIMESTAMP_MAX
 
-    def is_outdated(self) -> bool:
-        ended = self.held.ended
-        return bool(ended) and self._latest_use.clock.latest() > self._used_until(self.held)
+    def was_outdated_at_start(self) -> bool:
+        if not self.held.ended:
+            return False
+        clock = self._latest_use.clock
+        elapsed_us = clock.time.now_us() - self._began_us
+        return make_timestamp(physical_us(clock.latest()) - elapsed_us + 1) > self._used_until(self.held)
 
     def end_reason(self) -> str:
         if self.not_after < self.held.not_after or not self.read_set_is_current():

@@ -168,8 +168,8 @@ class CatalogLease:
         """Return whether DDL has ended this lease for a look-up, even if only from a future timestamp on."""
         return False
 
-    def is_outdated(self) -> bool:
-        """Return whether a catalog object that the transaction has used has changed since."""
+    def was_outdated_at_start(self) -> bool:
+        """Return whether a catalog object that the transaction has used may have changed before it took the lease."""
         return False
 
     @property

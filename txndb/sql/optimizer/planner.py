@@ -155,6 +155,7 @@ def plan_statement(
         calls=bind_context.calls or (bool(changes) and _must_see_writes(roots)),
         may_write=bind_context.may_write,
         has_effects=bind_context.has_effects,
+        draws_first=not changes and _draws_first(plan.root, bind_context),
         needs_own_transaction=bind_context.needs_own_transaction,
         relations=tuple(bind_context.relations),
         scanned_tables=None if bind_context.shares_snapshot else frozenset(bind_context.scanned_tables),
@@ -446,3 +447,9 @@ def _conflict_clause(bound: BoundDml, layout: dict[int, int]) -> ConflictClause 
         combined_layout,
         conflict.was_updated_id,
     )
+
+
+def _draws_first(root: object, bind_context: BindContext) -> bool:
+    if not isinstance(root, InsertPlan) or bind_context.shares_snapshot or bind_context.scanned_tables:
+        return False
+    return root.conflict is None or not has_side_effects([value for _, value in root.conflict.assignments])

@@ -813,6 +813,8 @@ class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     """
     may_write: bool = False
     has_effects: bool = False
+    draws_first: bool = False
+    """Whether it is an INSERT that draws from sequences before it reads or locks anything (rule Y12)."""
     needs_own_transaction: bool = False
     relations: tuple[int, ...] = ()
     scanned_tables: frozenset[int] | None = frozenset()

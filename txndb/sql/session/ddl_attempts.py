@@ -294,10 +294,13 @@ async def run_in_turn(
     assert use.lease is not None
     if txn is None or not (use.lease.no_wound or always_queues):
         return await work(DdlAttempt(block))
-    mark = StatementMark(transactions.context)
     lookup_mark = use.lease.mark()
     is_in_nobodys_way = use.lease.is_unused() and not transactions.context.locks.held()
-    with _running_ddl(use.lease), transactions.subtransaction(block) as savepoint:
+    with (
+        StatementMark(transactions.context) as mark,
+        _running_ddl(use.lease),
+        transactions.subtransaction(block) as savepoint,
+    ):
         has_waited = False
         may_give_way = True
         while True:

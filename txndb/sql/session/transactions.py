@@ -252,6 +252,7 @@ class Transactions:
             if self.fence is not None and block.txn is not None and block.txn.has_writes:
                 await self._run_or_roll_back(block, self.fence(block.txn))
             await block.commit()
+            self.context.sequences.stop_recording()  # A procedure goes on, but has used its values for good.
             if block.txn is not None:
                 self.context.committed_range_count = block.txn.committed_range_count
             if catalog_use.own_ddl:
@@ -448,28 +449,28 @@ class Transactions:
         age = self.inherited_age
         self.inherited_age = None
         deadline = RetryDeadline(lock_wait_us)
-        mark = StatementMark(self.context)
         failure_count = 0
-        for number in itertools.count(1):
-            block = self.new_block(read_only=read_only, age=age)
-            block.catalog_use.must_be_newest = number > 1
-            if block.txn is not None:
-                age = block.txn.age
-                block.txn.waits.is_repeated = True
-                if self.autocommit_text:
-                    self.context.label_locks(block, self.autocommit_text)
-            try:
-                return await attempt(block)
-            except RetryError as error:
-                deadline.check_deadline(error)
-                await mark.undo()
-                # The frames would hold the rows read and written until a late garbage collection.
-                clear_frames(error.__traceback__)
-                # DDL waits for an older user by being wounded whenever that user's node renews its lease (rule D6).
-                failure_count += not (error.cause is RetryCause.WOUNDED and block.catalog_use.own_ddl)
-                if failure_count == ATTEMPTS_MAX:
-                    raise
-                self.context.services.statements.retry_count += 1
+        with StatementMark(self.context) as mark:
+            for number in itertools.count(1):
+                block = self.new_block(read_only=read_only, age=age)
+                block.catalog_use.must_be_newest = number > 1
+                if block.txn is not None:
+                    age = block.txn.age
+                    block.txn.waits.is_repeated = True
+                    if self.autocommit_text:
+                        self.context.label_locks(block, self.autocommit_text)
+                try:
+                    return await attempt(block)
+                except RetryError as error:
+                    deadline.check_deadline(error)
+                    await mark.undo()
+                    # The frames would hold the rows read and written until a late garbage collection.
+                    clear_frames(error.__traceback__)
+                    # DDL waits for an older user by being wounded whenever that user's node renews its lease (D6).
+                    failure_count += not (error.cause is RetryCause.WOUNDED and block.catalog_use.own_ddl)
+                    if failure_count == ATTEMPTS_MAX:
+                        raise
+                    self.context.services.statements.retry_count += 1
         raise AssertionError("unreachable")
 
     async def run_once(self, block: Block, work: Callable[[Block], Awaitable[T]]) -> T:

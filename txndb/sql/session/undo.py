@@ -22,8 +22,8 @@ next_moment: Final = count(1).__next__
 class StatementMark:
     """The state of a session before a statement.
 
-    `shortcut_plan` is given if the statement is tried in a shortcut, where it cannot take advisory locks. Its next run
-    then gets the same values from sequences until `release`, so that the shortcut leaves no gaps.
+    `shortcut_plan` is given if the statement is tried in a shortcut, where it cannot take advisory locks. Until
+    `release`, the statement's next run may get the same values from sequences (rule Y12).
     """
 
     __slots__ = (
@@ -43,11 +43,13 @@ class StatementMark:
         self._drawn_count: int | None = None
         """How many sequence values had been recorded, or None if the statement's values are not repeated."""
         self.owns_recording = False
-        """Whether this mark has begun to record sequence values, unlike one inside another shortcut."""
-        if shortcut_plan is not None and shortcut_plan.has_effects:
+        """Whether this mark has begun to record sequence values, unlike one inside another statement."""
+        if shortcut_plan is None or shortcut_plan.has_effects:
             drawn_count = context.sequences.record()
             self.owns_recording = drawn_count is None
             self._drawn_count = drawn_count or 0
+            if shortcut_plan is not None and self.owns_recording:
+                context.sequences.draws_first = shortcut_plan.draws_first
 
     def undo_in_memory(self) -> None:
         """Undo all that needs no request. That is enough for a shortcut."""
@@ -71,6 +73,12 @@ class StatementMark:
                 "could not serialize access: the statement has met a conflict, and cannot start again",
                 detail=f"It has {'released an advisory lock' if has_unlocked else 'moved a cursor'}.",
             )
+
+    def __enter__(self) -> StatementMark:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self.release()
 
     def release(self) -> None:
         """Note that the statement will not run again."""

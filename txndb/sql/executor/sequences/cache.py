@@ -169,6 +169,15 @@ class SequenceCache:
         usable = block.is_left(_definition(sequence)) and self.monotonic_us() < block.lease_end_us
         return block.take() if usable else None
 
+    def block_of(self, storage_id: int) -> range:
+        return self._blocks[storage_id].values
+
+    def are_latest(self, sequence: SequenceDesc, first: int, count: int, of_block: range) -> bool:
+        """Return whether the last `count` values that anyone has drawn begin with `first`, and are from `of_block`."""
+        block = self._blocks[sequence.storage_id]
+        is_current = block.values is of_block and block.is_source and self.monotonic_us() < block.lease_end_us
+        return is_current and count <= block.used <= len(of_block) and of_block[block.used - count] == first
+
     async def next_value(self, sequence: SequenceDesc, committed: SequenceDesc) -> int:
         """Return the next value, after renewing the lease or taking a block. `committed` is the sequence without the
         transaction's own DDL."""

@@ -94,9 +94,9 @@ def announced(env: EvalContext, demand: SequenceDemand) -> Iterator[None]:
         yield
     finally:
         sequences.demand = outer
-        # Values are left over if a shortcut gives up, and the run that replaces it needs them.
+        # Values are left over if the statement has to start again, and the run that replaces it needs them.
         for storage_id, unused in demand.fetched.items():
-            sequences.record_ahead(storage_id, unused)
+            sequences.record_unused(storage_id, unused)
 
 
 def announcing(make: Compiled[T], exprs: Iterable[Expr], *, per_row: bool = True) -> Compiled[T]:

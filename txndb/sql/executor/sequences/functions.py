@@ -20,6 +20,7 @@ from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.uses import counter_keys
 from txndb.sql.catalog.virtual import CatalogContext, SequenceDemand, SessionInfo
 from txndb.sql.executor.sequences.cache import Counter, Draw, SequenceCache
+from txndb.sql.executor.sequences.kept_values import VALUES_MAX, KeptValues
 from txndb.sql.executor.sequences.ordered import OrderedSequences
 from txndb.sql.functions.definition import CatalogFunction, added
 from txndb.sql.types.core import BOOL, INT8, OID, RECORD, REGCLASS
@@ -42,7 +43,6 @@ class SequenceState:
     def __init__(self, cache: SequenceCache, info: SessionInfo, leases: CatalogLeases) -> None:
         self.cache = cache
         self.leases = leases
-        self._lock_changes = 0
         self._info = info
         self.current: dict[int, int] = {}
         self._kept_count = 0
@@ -52,43 +52,56 @@ class SequenceState:
         self.demand: SequenceDemand | None = None
         self.last: int | None = None
         """The sequence that was drawn from last."""
-        self._drawn: list[tuple[int, int]] | None = None
-        """The (sequence id, value) pairs that nextval() has returned to a batched statement, or None if not recording.
-
-        If the statement is retried it gets the same values again, so that the retry leaves no gaps.
-        """
-        self._replayed = 0
+        self._is_recording = False
+        self._kept: KeptValues | None = None
+        """The values that a restart of the running statement may use again."""
+        self._lock_changes = 0
+        self.draws_first = False
+        """Whether the running statement draws its values before it reads or locks anything."""
 
     def record(self) -> int | None:
-        """Start recording the sequence values that are drawn, for reuse by a retry.
-
-        If they are being recorded already, return how many have been drawn.
-        """
-        if self._drawn is not None:
-            return self._replayed
-        self._drawn = []
-        self._replayed = 0
+        """Start to keep the values that are drawn. If that has begun already, return how many have been used."""
+        if self._is_recording:
+            return 0 if self._kept is None else len(self._kept.used)
+        self._is_recording = True
         self._lock_changes = self.leases.lock_changes
         return None
 
     def are_values_void(self) -> bool:
-        """Return whether a metadata lock has come or gone since the recorded values were drawn.
+        """Return whether a metadata lock has come or gone since the kept values were drawn.
 
         Their statement may then not have counted as a writer of its table, and must draw anew (rule Y11).
         """
-        return bool(self._drawn) and self._lock_changes != self.leases.lock_changes
+        return bool(self._kept) and self._lock_changes != self.leases.lock_changes
 
     def rewind(self, position: int = 0) -> None:
-        """Make the next calls return the recorded sequence values from `position` on again, in the same order."""
-        self._replayed = position
+        """Offer the values from `position` on to the next calls again."""
+        if self._kept is not None:
+            self._kept.rewind(position)
 
     def record_ahead(self, storage_id: int, values: range) -> None:
-        """Keep values for the statement's next run, if it is being recorded."""
-        if self._drawn is not None:
-            self._drawn += [(storage_id, value) for value in values]
+        """Keep values that were drawn for a statement before it has begun."""
+        if self._is_recording:
+            self._kept_values().add_spare(storage_id, values)
+
+    def record_unused(self, storage_id: int, values: range) -> None:
+        """Keep values that this run of the statement has asked for in vain, for its next run."""
+        for value in values[:VALUES_MAX] if self._is_recording else ():
+            self._keep(storage_id, value)
+
+    def _keep(self, storage_id: int, value: int) -> None:
+        running = self._info.running
+        is_first = self.draws_first and (running is None or running.locks is None)
+        self._kept_values().add_used(storage_id, value, is_first=is_first)
+
+    def _kept_values(self) -> KeptValues:
+        if self._kept is None:
+            self._kept = KeptValues(self.cache)
+        return self._kept
 
     def stop_recording(self) -> None:
-        self._drawn = None
+        self._is_recording = self.draws_first = False
+        self._kept = None
 
     def next_rowid(self, floor: int = 0) -> int:
         """The next hidden row id, which is at least `floor`."""
@@ -103,37 +116,27 @@ class SequenceState:
         return rowids
 
     def nextval(self, sequence: SequenceDesc) -> int:
-        drawn = self._drawn
-        if drawn and self.ordered is not None:
-            _bring_forward(drawn, self._replayed, sequence.storage_id)
-        at = self._replayed
-        if (
-            drawn is not None
-            and at < len(drawn)
-            and drawn[at][0] == sequence.storage_id
-            and not self.are_values_void()
-        ):
-            value: int | None = drawn[at][1]
-        elif self.demand is not None and (fetched := self.demand.fetched.get(sequence.storage_id)):
-            value = fetched[0]
-            self.demand.fetched[sequence.storage_id] = fetched[1:]
-        else:
-            value = self.cache.cached_value(
-                sequence, is_ordered=self.ordered is not None and sequence.cache == 1
-            )
+        kept = self._kept
+        value = None
+        if kept is not None:
+            value = kept.take(sequence, has_locks_changed=self._lock_changes != self.leases.lock_changes)
         if value is None:
-            value = self._fetch(sequence)
+            value = self._draw(sequence)
+            if self._is_recording:
+                self._keep(sequence.storage_id, value)
         if self.demand is not None and sequence.id in self.demand.counts:
             self.demand.counts[sequence.id] -= 1
-        if drawn is not None:
-            keeps_other = (
-                drawn and at < len(drawn) and drawn[at][0] != sequence.storage_id and self.ordered is not None
-            )
-            drawn[at : at if keeps_other else at + 1] = [(sequence.storage_id, value)]
-            self._replayed = at + 1
         self.current[sequence.id] = value
         self.last = sequence.id
         return value
+
+    def _draw(self, sequence: SequenceDesc) -> int:
+        if self.demand is not None and (fetched := self.demand.fetched.get(sequence.storage_id)):
+            self.demand.fetched[sequence.storage_id] = fetched[1:]
+            return fetched[0]
+        is_ordered = self.ordered is not None and sequence.cache == 1
+        value = self.cache.cached_value(sequence, is_ordered=is_ordered)
+        return self._fetch(sequence) if value is None else value
 
     def _fetch(self, sequence: SequenceDesc) -> int:
         """Wait for a value. An ordered sequence's source is also asked for the rest of the announced demand."""
@@ -159,6 +162,8 @@ class SequenceState:
     async def set(self, sequence: SequenceDesc, to: tuple[int, bool] | None = None) -> Counter:
         """Call `SequenceCache.set` for the running transaction."""
         self._before_write(sequence)
+        if self._kept is not None:
+            self._kept.forget(sequence.storage_id)
         return await self.cache.set(sequence, to)
 
     def _before_write(self, sequence: SequenceDesc) -> SequenceDesc:
@@ -188,14 +193,6 @@ class SequenceState:
         """Forget the session's sequence values, for DISCARD SEQUENCES."""
         self.current.clear()
         self.last = None
-
-
-def _bring_forward(drawn: list[tuple[int, int]], at: int, sequence_id: int) -> None:
-    """Move a sequence's next recorded value to `at`. Values are fetched sequence by sequence, but used row by row."""
-    for later in range(at, len(drawn)):
-        if drawn[later][0] == sequence_id:
-            drawn.insert(at, drawn.pop(later))
-            return
 
 
 def _sequence(context: CatalogContext, oid: int, any_of: str = SELECT + USAGE) -> SequenceDesc:

@@ -517,7 +517,8 @@ class CatalogUse:
             return
         snapshot_ts = self.snapshot.timestamp
         if snapshot_ts is None:
-            if self.lease.is_outdated():
+            # Without a read, the transaction takes effect at its start, however long it runs.
+            if self.lease.was_outdated_at_start():
                 raise CatalogOutdatedError("the catalog changed while the statement ran")
             return
         if snapshot_ts > self.lease.not_after:

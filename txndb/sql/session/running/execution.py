@@ -96,6 +96,7 @@ class Execution:
         self.exec_context = exec_context
         exec_context.params = executable.parameters(values) if plan.outer_count else values
         self.block = block
+        transactions.context.sequences.draws_first = False
         if executes and (plan.locks or executable.locked_references):
             begin_locking(block, executable)
         if block.catalog_use.own_ddl and block.catalog_use.must_lock_reads(plan):
@@ -195,16 +196,16 @@ class Execution:
             return await self._run_with_restarts(work, savepoint)
 
     async def _run_with_restarts(self, work: Work[T], savepoint: SavepointMark | None) -> T:
-        mark = StatementMark(self.transactions.context)
         self.exec_context.work.may_restart = True
-        while True:
-            try:
-                return await work(self.exec_context)
-            except RestartStatementError:
-                await self.undo(mark, savepoint)
-            self.exec_context.restart()
-            if isinstance(self.exec_context.view, StatementView):
-                self.exec_context.view.restart()
+        with StatementMark(self.transactions.context) as mark:
+            while True:
+                try:
+                    return await work(self.exec_context)
+                except RestartStatementError:
+                    await self.undo(mark, savepoint)
+                self.exec_context.restart()
+                if isinstance(self.exec_context.view, StatementView):
+                    self.exec_context.view.restart()
 
     async def undo(self, mark: StatementMark, savepoint: SavepointMark | None) -> None:
         """Undo the statement, but keep its row locks. It needs no savepoint if it cannot have changed anything."""

@@ -158,6 +158,7 @@ class QueryRunner:
         )
         execution.columns = columns
         execution.owns_block = owns_block
+        context.sequences.draws_first = owns_block and executable.plan.draws_first
         if (
             executable.plan.scanned_tables is None
             and not owns_block
@@ -178,16 +179,16 @@ class QueryRunner:
         """
         block = execution.block
         first_catalog = block.catalog_use.base
-        mark = StatementMark(self._context)
         needs_savepoint = not execution.executable.read_only
-        with self._transactions.subtransaction(block) if needs_savepoint else nullcontext() as savepoint:
-            try:
-                return await destination.receive(execution)
-            except NewerTableError:
-                if block.catalog_use.base is first_catalog:
-                    raise
-                await execution.undo(mark, savepoint)
-        return await again()
+        with StatementMark(self._context) as mark:
+            with self._transactions.subtransaction(block) if needs_savepoint else nullcontext() as savepoint:
+                try:
+                    return await destination.receive(execution)
+                except NewerTableError:
+                    if block.catalog_use.base is first_catalog:
+                        raise
+                    await execution.undo(mark, savepoint)
+            return await again()
 
     def _may_meet_restart(self, catalog: Catalog) -> bool:
         """Return whether a query might have to wait for DDL on a sequence, which a snapshot cannot do (rule Y5)."""
