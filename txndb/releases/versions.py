@@ -29,6 +29,8 @@ class Since:
     """A job corrects the definitions that were stored with a wrong meaning, and rebuilds their indexes."""
     UNENCRYPTED_BACKUPS: Final = 23
     """Nodes say whether their stores are encrypted, and keep the option `unencrypted` of a schedule."""
+    FUZZYSTRMATCH: Final = 23
+    """That extension may be installed, and stored definitions may call its functions."""
     ONE_CATALOG: Final = 23
     """A stored definition may read the former columns of the catalog, and its functions whose columns have changed."""
     CRON_BACKLOG: Final = 23

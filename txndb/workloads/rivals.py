@@ -19,7 +19,7 @@ _SHARE_OF_RUNS: Final = 0.4
 _OWNERS: Final = 3
 _FAILED_BUILDS: Final = 3
 _PAUSE_S: Final = 1.5
-_ADD_OWNERS: Final = f"INSERT INTO owners SELECT generate_series(1, {_OWNERS}) ON CONFLICT DO NOTHING"
+_ADD_OWNERS: Final = f"INSERT INTO owners VALUES (generate_series(1, {_OWNERS})) ON CONFLICT DO NOTHING"
 _ADD_PET: Final = "INSERT INTO pets VALUES ($1)"
 _REMOVE_OWNERS: Final = "DELETE FROM owners WHERE NOT EXISTS (SELECT FROM pets WHERE owner = name)"
 _REMOVE_PETS: Final = "DELETE FROM pets WHERE owner = $1"

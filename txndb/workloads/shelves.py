@@ -39,6 +39,11 @@ _CARVE: Final = (
     "WITH m AS (DELETE FROM shelves_rest WHERE place < 6 RETURNING place, item) INSERT INTO shelves_mid TABLE m",
     "ALTER TABLE shelves ATTACH PARTITION shelves_mid FOR VALUES FROM (3) TO (6)",
 )
+_CARVE_BY_QUERY: Final = (
+    "CREATE TABLE shelves_mid AS WITH m AS (DELETE FROM shelves_rest WHERE place < 6 RETURNING place, item) TABLE m",
+    "ALTER TABLE shelves_mid ALTER place SET NOT NULL, ALTER item SET NOT NULL",
+    _CARVE[-1],
+)
 _GIVE_BACK: Final = (
     "ALTER TABLE shelves DETACH PARTITION shelves_mid",
     "INSERT INTO shelves SELECT item, place FROM shelves_mid",
@@ -62,8 +67,10 @@ class Shelves:
     async def change(self, client: SqlClient) -> None:
         """Move or label a row, or attach or detach a partition."""
         rng = self.rng
-        steps = rng.choice((_MOVE, _MOVE, _MOVE, _LABEL, _LABEL, _CARVE, _GIVE_BACK))
+        steps: tuple[str, ...] = rng.choice((_MOVE, _MOVE, _MOVE, _LABEL, _LABEL, _CARVE, _GIVE_BACK))
         drawn = {"item": rng.randrange(_ITEMS), "place": rng.randrange(_PLACES)}
+        if steps is _CARVE and drawn["item"] % 2:
+            steps = _CARVE_BY_QUERY
         begin = (
             rng.choice(("BEGIN", "BEGIN ISOLATION LEVEL READ COMMITTED"))
             if steps in (_MOVE, _LABEL)

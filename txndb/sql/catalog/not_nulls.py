@@ -9,6 +9,8 @@ A name that another constraint of the table has counts as not given. Releases up
 
 from __future__ import annotations
 
+from functools import partial
+
 from msgspec.structs import replace
 
 from txndb.sql.catalog.descriptors import NotNullDesc, TableDesc, TypeDesc
@@ -52,6 +54,22 @@ def with_stored_not_nulls(catalog: Catalog, table: TableDesc) -> TableDesc:
         for column in table.columns
     )
     return table if columns == table.columns else replace(table, columns=columns)
+
+
+def with_numbered_not_nulls(catalog: Catalog, table: TableDesc) -> TableDesc:
+    """Give a number to each new constraint whose default name a renamed table of the schema still has."""
+    constraints = not_nulls_of(catalog, table)
+    own_names = {constraint.name for constraint in constraints.values()} | table.constraint_names
+    is_held = partial(catalog.has_not_null, table.database_id, table.schema_id)
+    for column in visible_columns(table).values():
+        constraint = constraints.get(column.name)
+        is_named = column.not_null_constraint is not None and column.not_null_constraint.name
+        if constraint is not None and constraint.local and not is_named and is_held(constraint.name):
+            name = generated_name(
+                [table.name, column.name], "not_null", lambda one: one in own_names or is_held(one)
+            )
+            table = table.with_column(replace(column, not_null_constraint=replace(constraint, name=name)))
+    return table
 
 
 def parents_with_not_null(catalog: Catalog, table: TableDesc, column_name: str) -> list[TableDesc]:

@@ -75,6 +75,11 @@ def statistics_named(database_id: int, schema_id: int, name: str) -> str:
     return f"statistics {database_id} {schema_id} {name}"
 
 
+def not_null_named(database_id: int, schema_id: int, name: str) -> str:
+    """Return the look-up key for the table that has kept a generated NOT NULL constraint's name from a former name."""
+    return f"not null {database_id} {schema_id} {name}"
+
+
 def extension_named(database_id: int, name: str) -> str:
     return named(f"extension {database_id}", name)
 
@@ -201,6 +206,12 @@ def lookup_keys(found: Descriptor) -> list[LookupKey]:
         for index in found.all_indexes:
             keys += [index.oid, (found.database_id, found.schema_id, index.name)]
         keys += [statistics_named(found.database_id, found.schema_id, one.name) for one in found.statistics]
+        names = [column.not_null_constraint.name for column in found.columns if column.not_null_constraint]
+        keys += [
+            not_null_named(found.database_id, found.schema_id, name)
+            for name in names
+            if "_not_null" in name and not name.startswith(f"{found.name}_")
+        ]
     return keys
 
 

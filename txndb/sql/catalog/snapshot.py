@@ -58,6 +58,7 @@ from txndb.sql.catalog.readset import (
     members_of,
     multirange_of,
     named,
+    not_null_named,
     publication_named,
     publications_naming,
     referrers_of,
@@ -483,6 +484,10 @@ class Catalog:
     def table_with_statistics(self, database_id: int, name: str, schema_id: int) -> TableDesc | None:
         """Return the table that has the statistics object of that name."""
         return next(iter(self._find(statistics_named(database_id, schema_id, name))), None)
+
+    def has_not_null(self, database_id: int, schema_id: int, name: str) -> bool:
+        """Tell whether a table has a NOT NULL constraint with a name that another table's might be given."""
+        return bool(self._named.get(not_null_named(database_id, schema_id, name)))
 
     def name_taken(self, database_id: int, schema_id: int, name: str) -> bool:
         """Tell whether a relation or an index has that name. They share one name space."""

@@ -11,11 +11,13 @@ from typing import Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.functions import (
     amcheck,
     cubes,
     earthdistance,
     embeddings,
+    fuzzystrmatch,
     hstore,
     ltree,
     passwords,
@@ -157,6 +159,8 @@ class Extension:
     """Whether it may be in another schema than pg_catalog."""
     dumped_relations: tuple[str, ...] = ()
     """The names of the stored members whose contents pg_dump includes."""
+    cluster_version: int = 0
+    """The first cluster version at which every node has it."""
 
 
 PLPGSQL: Final = Extension("plpgsql", 13563, ("1.0",), "PL/pgSQL procedural language", is_relocatable=False)
@@ -252,6 +256,14 @@ _AVAILABLE: Final = (
         ("1.0",),
         "functions that manipulate whole tables, including crosstab",
         tablefunc.members,
+    ),
+    _added(
+        "fuzzystrmatch",
+        13581,
+        ("1.1", "1.2"),
+        "determine similarities and distance between strings",
+        fuzzystrmatch.members,
+        cluster_version=Since.FUZZYSTRMATCH,
     ),
     _added("unaccent", 13572, ("1.1",), "text search dictionary that removes accents", unaccent.members),
     _added(

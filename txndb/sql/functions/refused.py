@@ -21,6 +21,7 @@ _BY_REASON: Final = {
         for source in ("query", "table", "schema", "database")
         for result in ("xml", "xmlschema", "xml_and_xmlschema")
     ),
+    "use soundex() or levenshtein()": "metaphone dmetaphone dmetaphone_alt daitch_mokotoff",
     "use WITH RECURSIVE": "connectby",
     "use random_normal()": "normal_rand",
 }

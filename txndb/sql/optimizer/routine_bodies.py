@@ -240,9 +240,16 @@ def _special_variables(
 
 
 def check_language(name: str) -> None:
-    """Raise 0A000 or 42704 for a language other than SQL and PL/pgSQL."""
+    """Raise 42501 or 42704 for a language other than SQL and PL/pgSQL.
+
+    Hosted PostgreSQL services refuse C with 42501 too, on which some migrations fall back to SQL.
+    """
     if name in ("c", "internal"):
-        raise FeatureNotSupportedError(f"functions in language {name} are not supported")
+        raise sql_error(
+            SqlState.INSUFFICIENT_PRIVILEGE,
+            f"permission denied for language {name}",
+            detail="txndb runs only functions in SQL and PL/pgSQL.",
+        )
     if name not in ("sql", "plpgsql"):
         raise sql_error(SqlState.UNDEFINED_OBJECT, f'language "{name}" does not exist')
 

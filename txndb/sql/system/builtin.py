@@ -37,6 +37,7 @@ from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES, REFERENCE_TABLES
 from txndb.sql.functions.definition import NOT_IN_POSTGRES, Builtin, CatalogFunction, Operator
 from txndb.sql.functions.registry import AGGREGATES, FUNCTIONS, OPERATORS, SET_FUNCTIONS, WINDOW_FUNCTIONS
 from txndb.sql.parse.keywords import words
+from txndb.sql.parse.tokens import truncate_identifier
 from txndb.sql.system.extensions import member_namespace
 from txndb.sql.system.relations import FIRST_SYSTEM_ROW_TYPE, Relation, Row, View
 from txndb.sql.system.roles import acl_texts
@@ -489,7 +490,9 @@ class Builtins:
         row = self._type_row(stored.base_oid or stored.oid, stored.name, stored.schema_id, stored.owner_id)
         row |= self._domain_columns(view, stored) if stored.base_oid else {}
         yield {**row, "typrelid": stored.id * stored.composite, "typacl": acl_texts(view, stored.acl)}
-        array = self._type_row(stored.oid + 1, f"_{stored.name}", stored.schema_id, stored.owner_id)
+        array = self._type_row(
+            stored.oid + 1, truncate_identifier(f"_{stored.name}"), stored.schema_id, stored.owner_id
+        )
         yield {**array, "typcollation": row["typcollation"]}
 
     def _domain_columns(self, view: View, stored: TypeDesc) -> Row:

@@ -12,6 +12,8 @@ from typing import Final
 
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.printing import definition_sql
+from txndb.sql.catalog.acl.checker import AclChecker
+from txndb.sql.catalog.acl.lists import SELECT
 from txndb.sql.catalog.descriptors import (
     ArgumentDesc,
     ColumnDesc,
@@ -38,7 +40,7 @@ from txndb.sql.system.objects import (
 )
 from txndb.sql.system.relations import Row, View
 from txndb.sql.system.routines import data_type_columns
-from txndb.sql.system.sections import Later, each, later, whole
+from txndb.sql.system.sections import Later, each, later, shown_if, whole
 from txndb.sql.types.core import (
     BIT,
     BPCHAR,
@@ -336,7 +338,7 @@ def info_table_constraints(view: View, table: TableDesc) -> Iterator[Row]:
     unenforced += [check.name for check in table.checks if not check.enforced]
     for name, kind, _ in _constraints(view, table):
         deferral = deferrals.get(name, "")
-        yield {
+        row = {
             **_constraint_row(view, table, name, table),
             "constraint_type": kind,
             "is_deferrable": yes(deferral),
@@ -344,6 +346,7 @@ def info_table_constraints(view: View, table: TableDesc) -> Iterator[Row]:
             "enforced": yes(name not in unenforced),
             "nulls_distinct": None if kind != "UNIQUE" else "NO" if name in alike else "YES",
         }
+        yield shown_if(row, _may_do_more_than_read, table)
 
 
 @each(TableDesc)
@@ -351,7 +354,7 @@ def info_referential_constraints(view: View, table: TableDesc) -> Iterator[Row]:
     for key in table.foreign_keys:
         parent = table_of(view.catalog, key.table_id)
         index = parent.referenced_index(key.referenced, key.has_period)
-        yield {
+        row = {
             **qualified_name(view, "constraint", table, key.name),
             **(
                 qualified_name(view, "unique_constraint", parent, index.name)
@@ -362,6 +365,16 @@ def info_referential_constraints(view: View, table: TableDesc) -> Iterator[Row]:
             "update_rule": ACTION_NAMES[key.on_update],
             "delete_rule": ACTION_NAMES[key.on_delete],
         }
+        yield shown_if(row, _may_do_more_than_read, table)
+
+
+def _may_do_more_than_read(may: AclChecker, table: TableDesc) -> bool:
+    given = [may.privileges(table), *(may.given(column.acl) for column in table.columns)]
+    return may.owns(table) or any(set(privileges) - {SELECT} for privileges in given)
+
+
+def _for_owner(row: Row, owned: TableDesc | TypeDesc) -> Row:
+    return shown_if(row, AclChecker.owns, owned)
 
 
 def _places_in_key(view: View, table: TableDesc, name: str) -> list[int | None]:
@@ -378,12 +391,13 @@ def _places_in_key(view: View, table: TableDesc, name: str) -> list[int | None]:
 @each(TableDesc, TypeDesc)
 def info_check_constraints(view: View, owner: TableDesc | TypeDesc) -> Iterator[Row]:
     """List the CHECK constraints of a table or a domain, and NOT NULL."""
-    for check in owner.checks:
-        text = later(definition_sql, check.expression, owner)
-        yield {**qualified_name(view, "constraint", owner, check.name), "check_clause": text}
+    clauses: list[tuple[str, object]] = [
+        (check.name, later(definition_sql, check.expression, owner)) for check in owner.checks
+    ]
     for name, column in _not_nulls(view, owner):
-        clause = f"{'VALUE' if column is None else column.name} IS NOT NULL"
-        yield {**qualified_name(view, "constraint", owner, name), "check_clause": clause}
+        clauses.append((name, f"{'VALUE' if column is None else column.name} IS NOT NULL"))
+    for name, clause in clauses:
+        yield _for_owner({**qualified_name(view, "constraint", owner, name), "check_clause": clause}, owner)
 
 
 @each(TableDesc)
@@ -409,14 +423,14 @@ def info_constraint_column_usage(view: View, table: TableDesc) -> Iterator[Row]:
             continue
         for number in numbers:
             column = table.column_at(number - 1).name
-            yield {**_constraint_row(view, table, name, table), "column_name": column}
+            yield _for_owner({**_constraint_row(view, table, name, table), "column_name": column}, table)
     for key in table.foreign_keys:
         parent = table_of(view.catalog, key.table_id)
         for position in key.referenced:
-            yield {
-                **_constraint_row(view, table, key.name, parent),
-                "column_name": parent.column_at(position).name,
-            }
+            column = parent.column_at(position).name
+            yield _for_owner(
+                {**_constraint_row(view, table, key.name, parent), "column_name": column}, parent
+            )
 
 
 @each(TableDesc)
@@ -424,10 +438,10 @@ def info_constraint_table_usage(view: View, table: TableDesc) -> Iterator[Row]:
     """List the table of each primary key and unique constraint, and the referenced table of each foreign key."""
     for name, kind, _ in _constraints(view, table):
         if kind not in ("CHECK", "FOREIGN KEY"):
-            yield _constraint_row(view, table, name, table)
+            yield _for_owner(_constraint_row(view, table, name, table), table)
     for key in table.foreign_keys:
         parent = table_of(view.catalog, key.table_id)
-        yield _constraint_row(view, table, key.name, parent)
+        yield _for_owner(_constraint_row(view, table, key.name, parent), parent)
 
 
 @each(SequenceDesc)

@@ -28,6 +28,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.functions.extensions import PLPGSQL
 from txndb.sql.system.relations import Relation
 from txndb.sql.types.core import USER_TYPES, type_owner
+from txndb.sql.types.representations import NAME_BYTES_MAX
 
 Terms = Callable[[Descriptor], Iterable[Hashable]]
 """Returns the values under which a `Directory` lists an object."""
@@ -195,7 +196,9 @@ def _by_name(search: Search, name: str) -> Collection[int]:
     return search.ids_listed(_names, name)
 
 
-def _by_type_name(search: Search, name: str) -> Collection[int]:
+def _by_type_name(search: Search, name: str) -> Collection[int] | None:
+    if name.startswith("_") and len(name.encode()) > NAME_BYTES_MAX - 4:
+        return None  # The name of this array type may have lost the end of its element's.
     return {*_by_name(search, name), *_by_name(search, name.removeprefix("_"))}
 
 

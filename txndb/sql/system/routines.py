@@ -132,7 +132,7 @@ def info_routines(view: View, f: FunctionDesc) -> Iterator[Row]:
         "as_locator": "NO",
         "is_udt_dependent": "NO",
         "routine_body": "SQL" if f.language == "sql" else "EXTERNAL",
-        "routine_definition": _source(f),
+        "routine_definition": later(_source_for_owner, f),
         "external_language": f.language.upper(),
         "parameter_style": "GENERAL",
         "is_deterministic": "YES" if f.volatility == "i" else "NO",
@@ -141,6 +141,10 @@ def info_routines(view: View, f: FunctionDesc) -> Iterator[Row]:
         "schema_level_routine": "YES",
         "security_type": f.security.upper(),
     }
+
+
+def _source_for_owner(context: CatalogContext, function: FunctionDesc) -> str | None:
+    return _source(function) if context.info.acl_checker(context.catalog).owns(function) else None
 
 
 @each(FunctionDesc)

@@ -35,6 +35,7 @@ from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows, start_of, t
 from txndb.sql.binder.scalar.fields import all_fields
 from txndb.sql.binder.scalar.functions import identity_value
 from txndb.sql.binder.scalar.inline_subqueries import all_inlined, inlined
+from txndb.sql.binder.scalar.srf import add_sets, contains_set
 from txndb.sql.binder.scalar.subscripts import with_part
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.acl.lists import INSERT, SELECT, UPDATE
@@ -276,14 +277,16 @@ class DmlBinder:
             body = replace(body, rows=tuple(tuple(self._expand_stars(row)) for row in body.rows))
         targets = self.insert_columns(node, len(body.rows[0]))
         rows: list[tuple[Expr, ...]] = []
+        exprs.sets_allowed = len(body.rows) == 1  # A single row is a select list.
         for row in body.rows:
             if len(row) != len(body.rows[0]):
                 raise sql_error(
                     SqlState.SYNTAX_ERROR, "VALUES lists must all be the same length", position=row[0].pos
                 )
             stored = self.values_row(node, targets, row, exprs)
-            if exprs.applies and len(body.rows) == 1:
-                return Project(cols, exprs.take_applies(ValuesRows((), ((),))), stored)
+            if len(body.rows) == 1 and (exprs.applies or any(map(contains_set, stored))):
+                plan, values = add_sets(self.st, exprs.take_applies(ValuesRows((), ((),))), list(stored))
+                return Project(cols, plan, tuple(values))
             rows.append(all_inlined(self.st, exprs.applies, stored))
         return ValuesRows(cols, tuple(rows), self.st.take_row_list(body, rows))
 

@@ -186,6 +186,8 @@ class ExprBinder:
         self.windows: Windows | None = None
         """The named windows, or None where window functions are not allowed."""
         self.sets_allowed = False
+        self._conditional = ""
+        """The keyword of the innermost CASE or COALESCE whose parts are being bound."""
         """Whether a call may return a set."""
         self._inside_aggregate = False
         self._owns_aggregates = False
@@ -729,7 +731,7 @@ class ExprBinder:
     # --- constructors and conditionals
 
     def _case(self, node: ast.Case) -> Expr:
-        return self._lazily(partial(self._branches, node))
+        return self._without_sets("CASE", partial(self._branches, node))
 
     def _branches(self, node: ast.Case) -> Expr:
         if node.operand is None:
@@ -924,6 +926,15 @@ class ExprBinder:
             error.position = error.position or position
             raise
 
+    def _without_sets(self, where: str, bind: Callable[[], Expr]) -> Expr:
+        """Bind a CASE or COALESCE. A set-returning function in it would run even if its branch is not taken."""
+        outer = self._conditional
+        self._conditional = where
+        try:
+            return self._lazily(bind)
+        finally:
+            self._conditional = outer
+
     def _must_allow_sets(self, node: ast.FunctionCall) -> None:
         if self._inside_aggregate or self._inside_window:
             what = "aggregate" if self._inside_aggregate else "window"
@@ -935,6 +946,12 @@ class ExprBinder:
         if not self.sets_allowed:
             raise FeatureNotSupportedError(
                 f"set-returning functions are not allowed in {self._place}", position=node.pos
+            )
+        if self._conditional:
+            raise FeatureNotSupportedError(
+                f"set-returning functions are not allowed in {self._conditional}",
+                hint="You might be able to move the set-returning function into a LATERAL FROM item.",
+                position=node.pos,
             )
 
     def _set(self, node: ast.FunctionCall) -> Expr:
@@ -1059,7 +1076,7 @@ class ExprBinder:
         return Grouping(INT4, tuple(self.bind(arg) for arg in node.args))
 
     def _coalesce(self, node: ast.FunctionCall) -> Expr:
-        return self._lazily(partial(self._first_known, node))
+        return self._without_sets("COALESCE", partial(self._first_known, node))
 
     def _first_known(self, node: ast.FunctionCall) -> Expr:
         args = self._unified(node.args, "COALESCE")

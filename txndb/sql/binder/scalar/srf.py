@@ -12,9 +12,8 @@ from functools import partial
 
 import msgspec
 
-from txndb.errors import FeatureNotSupportedError
 from txndb.sql.binder.scope import BindContext, Scope
-from txndb.sql.plan.expr import Case, Coalesce, Col, Expr, MakeArray, SetCall, is_volatile, transform, walk
+from txndb.sql.plan.expr import Col, Expr, MakeArray, SetCall, is_volatile, transform, walk
 from txndb.sql.plan.logical import Apply, ApplyKind, FunctionScan, Join, JoinKind, Logical, ValuesRows
 from txndb.sql.types.core import SqlType, row_type
 
@@ -59,22 +58,11 @@ def _innermost(exprs: list[Expr]) -> list[SetCall]:
     calls: list[SetCall] = []
     for expr in exprs:
         for node in walk(expr):
-            if isinstance(node, Case | Coalesce) and any(map(contains_set, node.children())):
-                _refuse("CASE" if isinstance(node, Case) else "COALESCE", node)
             inner = isinstance(node, SetCall) and not any(map(contains_set, node.args))
             if inner and (node not in calls or is_volatile(node)):
                 assert isinstance(node, SetCall)
                 calls.append(node)
     return calls
-
-
-def _refuse(where: str, expr: Expr) -> None:
-    (found, *_) = (node for node in walk(expr) if isinstance(node, SetCall))
-    raise FeatureNotSupportedError(
-        f"set-returning functions are not allowed in {where}",
-        hint="You might be able to move the set-returning function into a LATERAL FROM item.",
-        position=found.position,
-    )
 
 
 def _advanced(st: BindContext, plan: Logical, calls: list[SetCall]) -> tuple[Logical, list[Expr]]:

@@ -170,7 +170,7 @@ def _referenced(parent: TableDesc, node: ast.ForeignKey) -> list[ColumnDesc]:
     """Return the referenced columns: the listed ones, or else the primary key."""
     if node.referenced:
         return [_column(parent, name) for name in node.referenced]
-    if (primary := parent.declared_primary_key) is None:
+    if (primary := parent.declared_primary_key) is None or not primary.valid:
         raise sql_error(
             SqlState.UNDEFINED_OBJECT, f'there is no primary key for referenced table "{parent.name}"'
         )

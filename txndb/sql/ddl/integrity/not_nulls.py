@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import ColumnDesc, NotNullDesc, TableDesc, recorded
-from txndb.sql.catalog.not_nulls import not_null_column, with_stored_not_nulls
+from txndb.sql.catalog.not_nulls import not_null_column, with_numbered_not_nulls, with_stored_not_nulls
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.expressions.definitions import value_binder
@@ -92,7 +92,7 @@ async def set_not_null(c: DdlContext, table: TableDesc, action: ast.SetNotNull) 
     if action.valid and not column.not_null:
         await refuse_nulls(c, table, column, c.validation_view(table) if column.refuses_nulls else None)
     column = replace(column, not_null=column.not_null or action.valid, not_null_constraint=constraint)
-    return with_stored_not_nulls(c.catalog, table.with_column(column))
+    return with_stored_not_nulls(c.catalog, with_numbered_not_nulls(c.catalog, table.with_column(column)))
 
 
 def _check_may_merge(c: DdlContext, column: ColumnDesc, known: NotNullDesc, action: ast.SetNotNull) -> None:

@@ -35,6 +35,10 @@ async def create_extension(c: DdlContext, node: ast.CreateExtension) -> str:
     if c.catalog.extension(c.info.database_id, node.name):
         c.duplicate(SqlState.DUPLICATE_OBJECT, f'extension "{node.name}"', node.if_not_exists)
         return "CREATE EXTENSION"
+    if c.kv.version_in_use < available.cluster_version:
+        raise FeatureNotSupportedError(
+            f'extension "{node.name}" cannot be installed before all members of the cluster run this release'
+        )
     if not available.trusted:
         c.acl_checker.must_be_superuser(f'create extension "{node.name}"')
     versions = available.versions

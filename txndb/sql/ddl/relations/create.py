@@ -28,7 +28,7 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.generated_names import generated_name
 from txndb.sql.catalog.inheritance import visible_columns
-from txndb.sql.catalog.not_nulls import not_nulls_of, passes_on_not_null
+from txndb.sql.catalog.not_nulls import not_nulls_of, passes_on_not_null, with_numbered_not_nulls
 from txndb.sql.catalog.oids import oid_of
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.ddl.context import DdlContext
@@ -209,7 +209,7 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
             raise sql_error(
                 SqlState.DUPLICATE_OBJECT, f'constraint "{check.name}" for relation "{name}" already exists'
             )
-    made = with_persistence(_finish(table), node.persistence)
+    made = with_numbered_not_nulls(c.catalog, with_persistence(_finish(table), node.persistence))
     c.apply([made, *(with_persistence(one, node.persistence) for one in table.sequences)])
     for sequence in table.sequences:
         await restart_new(c, sequence, table.sequence_options[sequence.id])

@@ -181,6 +181,8 @@ async def _fill(c: DdlContext, table: TableDesc, query: ast.Query, *, is_view: b
     """
     c.apply([replace(table, columns=tuple(replace(column, domain_id=0) for column in table.columns))])
     insert = ast.Insert(ast.Name((table.name,), oid=table.id), None, (), (), query)
+    if any(not isinstance(common.query, ast.Query) for common in query.with_):  # These must stay at the top.
+        insert = replace(insert, source=replace(query, with_=()), with_=query.with_)
     st = c.statement()
     st.required_privileges.fill_target_id = table.id
     plan = plan_statement(st, insert)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from enum import Enum, auto
 from functools import partial
-from typing import Final
+from typing import Any, Final
 from xml.parsers import expat
 
 import msgspec
@@ -190,6 +190,8 @@ class _Builder(Reader):
         self._texts: list[str] = []
         self._scopes: list[dict[str, int]] = []
         """For each open element, the indexes of its namespace declarations by their prefixes."""
+        self._default_namespaces: dict[str, dict[str, str]] = {}
+        """The namespace declarations that the DTD gives to elements. As in PostgreSQL, other defaults do not count."""
         self._nodes_before_dtd = 0
         self.has_references = False
         self.expands_parameter_entities = not UNCORRECTED.get()
@@ -205,11 +207,19 @@ class _Builder(Reader):
         parser.StartDoctypeDeclHandler = self._start_dtd
         parser.EndDoctypeDeclHandler = self._end_dtd
         if self.expands_parameter_entities:
+            parser.AttlistDeclHandler = partial(self._declare_attribute, parser.AttlistDeclHandler)
             parser.SetParamEntityParsing(expat.XML_PARAM_ENTITY_PARSING_ALWAYS)
             parser.SkippedEntityHandler = self._skip_entity
             parser.ExternalEntityRefHandler = partial(
                 self._skip_external_entity, parser.ExternalEntityParserCreate
             )
+
+    def _declare_attribute(self, count: Callable[..., object] | None, *declaration: Any) -> None:
+        if count is not None:
+            count(*declaration)
+        element, attribute, _, default, _ = declaration
+        if default is not None and attribute.partition(":")[0] == "xmlns":
+            self._default_namespaces.setdefault(element, {}).setdefault(attribute, default)
 
     def _skip_entity(self, name: str, is_parameter: bool) -> None:
         if is_parameter:  # Expat would ignore all later declarations.
@@ -262,6 +272,9 @@ class _Builder(Reader):
         self._parent = self._add(NodeKind.ELEMENT, name, "")
         self._scopes.append({})
         named = [self._parent]
+        for attribute, value in self._default_namespaces.get(name, {}).items():
+            pause()
+            attributes.setdefault(attribute, value)
         for attribute, value in attributes.items():
             first, _, prefix = attribute.partition(":")
             if first == "xmlns":

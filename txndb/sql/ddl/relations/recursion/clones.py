@@ -61,7 +61,8 @@ async def follow_parents(c: DdlContext, before: Catalog, node: ast.Statement, *,
     for parent, partitions, earlier_ids in _families(c, before):
         for child in partitions:
             is_empty = isinstance(node, ast.CreateTable) and child.id not in old
-            await _clone_foreign_keys(c, parent, c.current(child), is_empty=is_empty)
+            is_attached = child.id not in earlier_ids
+            await _clone_foreign_keys(c, parent, c.current(child), is_empty=is_empty, is_attached=is_attached)
             await _clone_triggers(c, parent, c.current(child))
             _share_identities(
                 c, old[parent.id] if child.id in earlier_ids else None, parent, c.current(child)
@@ -163,7 +164,10 @@ def _parts(table: TableDesc) -> list[IndexDesc | ForeignKeyDesc | TriggerDesc]:
     return [*table.named_indexes, *table.foreign_keys, *table.triggers]
 
 
-async def _clone_foreign_keys(c: DdlContext, parent: TableDesc, child: TableDesc, *, is_empty: bool) -> None:
+async def _clone_foreign_keys(
+    c: DdlContext, parent: TableDesc, child: TableDesc, *, is_empty: bool, is_attached: bool
+) -> None:
+    """Give a partition its parent's foreign keys. One that is attached must satisfy even those that are NOT VALID."""
     known = {0, *(key.id for key in parent.foreign_keys)}
     _put(c, replace(child, foreign_keys=tuple(key for key in child.foreign_keys if key.parent_id in known)))
     for key in parent.foreign_keys:
@@ -194,16 +198,16 @@ async def _clone_foreign_keys(c: DdlContext, parent: TableDesc, child: TableDesc
                 await test_rows(c, c.current(child), replace(found[0], enforced=True))
         else:
             clone = replace(wanted, id=await c.new_oid(), parent_id=key.id)
-            await _add_foreign_key(c, child, clone, is_empty=is_empty)
+            await _add_foreign_key(c, child, clone, tests_rows=not is_empty and (key.valid or is_attached))
 
 
-async def _add_foreign_key(c: DdlContext, table: TableDesc, key: ForeignKeyDesc, *, is_empty: bool) -> None:
+async def _add_foreign_key(c: DdlContext, table: TableDesc, key: ForeignKeyDesc, *, tests_rows: bool) -> None:
     if key.name in table.constraint_names:
         parts = [table.name, *(table.column_at(position).name for position in key.columns)]
         key = replace(key, name=constraint_name(table, None, parts, "fkey"))
     c.apply([replace(table, foreign_keys=(*table.foreign_keys, key))])
     c.catalog.note((key.table_id,))
-    if key.valid and not is_empty:
+    if tests_rows:
         await test_rows(c, c.current(table), key)
 
 
