@@ -154,7 +154,7 @@ def test_statements_are_found_after_a_restart_and_typing_survives_the_refresh(br
 def node_with_long_names(tmp_path_factory):
     with LocalCluster(tmp_path_factory.mktemp("names"), 1) as cluster:
         (node,) = cluster.nodes
-        role, schema, table = (letter * 63 for letter in "rst")
+        role, schema, table = (letter * 63 for letter in "omw")
         with psycopg.connect(node.url, autocommit=True) as conn:
             conn.execute(f"CREATE ROLE {role} SUPERUSER LOGIN; CREATE SCHEMA {schema}")
             conn.execute(f"CREATE TABLE {schema}.{table} (k int PRIMARY KEY)")
@@ -185,7 +185,7 @@ def test_long_names_leave_the_other_columns_in_view(browser, open_page, width, p
     metrics = {"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": False}
     browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", metrics)
     open_page(page)
-    wait_for_text(browser, "r" * 63 if page == "sessions" else "t" * 63)
+    wait_for_text(browser, "o" * 63 if page == "sessions" else "w" * 63)
     right_edge = """
         const head = [...document.querySelectorAll("th")].findLast((one) => one.textContent === arguments[0]);
         const text = new Range();
@@ -203,7 +203,7 @@ def test_page_says_when_it_is_paused_and_keeps_the_focus_when_it_is_not(browser,
 
     open_page("tables")
     browser.execute_script("document.querySelector('td a').focus()")
-    assert is_refreshed() and browser.switch_to.active_element.text == "t" * 63
+    assert is_refreshed() and browser.switch_to.active_element.text == "w" * 63
     browser.execute_script("getSelection().selectAllChildren(document.querySelector('h1'))")
     wait_for_text(browser, "Paused, because text is selected")
     assert not is_refreshed()
