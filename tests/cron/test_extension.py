@@ -222,7 +222,6 @@ def test_installation_of_an_earlier_release_gets_the_present_functions(monkeypat
     with monkeypatch.context() as earlier:
         earlier.setattr(extension_scripts, "read_script", lambda: parse(reactivating))
         world = cluster_with_cron()
-    rows_when_any(world, "SELECT FROM pg_proc WHERE proname = 'store_job' AND prosrc !~ 'active = is_active'")
     in_database = "SELECT cron.schedule_in_database('j', '@daily', 'SELECT 1', 'defaultdb')"
     world.at(1, in_database, "SELECT cron.alter_job(1, active := false)", in_database)
     assert world.at(1, "SELECT active FROM cron.job") == [(False,)]

@@ -23,6 +23,15 @@ def cluster_with(recipe):
     return world
 
 
+def test_guard_lets_a_migration_run_in_a_second_database():
+    (guard,) = re.findall(r"^    DO .*?END \$\$;", GUIDE.read_text("utf-8"), re.DOTALL | re.MULTILINE)
+    world = LeaseWorld(started=1, machines=1)
+    for database in ("shop", "test_shop"):
+        world.at(1, f"CREATE DATABASE {database}")
+        world.execute(world.connect(1, database), guard)
+    assert world.execute(world.connect(1, "shop"), "SELECT jobname FROM cron.job") == [("nightly-analyze",)]
+
+
 def test_recipe_expires_old_rows_in_batches():
     world = cluster_with(EXPIRY)
     world.at(

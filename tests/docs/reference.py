@@ -64,6 +64,7 @@ WHO_SETS = {
     "superuser": "superusers",
     "backend": "any session, at login",
     "tenant": "ALTER ROLE or DATABASE",
+    "node": "`--set` of a node",
 }
 
 

@@ -503,3 +503,9 @@ def test_json_format_keeps_the_digits_of_documents_in_arrays(run: Run) -> None:
         f"""\\pset format json\nSELECT ARRAY['{{"a": {number}}}', NULL]::jsonb[] b, ARRAY[['{number}']]::json[] j;"""
     )
     assert f'{{"b":[{{"a":{number}}},null],"j":[[{number}]]}}' in output
+
+
+def test_internal_views_are_listed_although_the_catalog_lacks_them(run: Run) -> None:
+    for command in ("dt", "dv"):
+        listed, _ = run(f"\\{command} txndb_internal.range*")
+        assert "range_load" in listed and "ranges" in listed and "nodes" not in listed

@@ -2,6 +2,7 @@
 
 from contextlib import closing
 
+import psycopg
 import pytest
 
 from txndb.client import Error
@@ -219,6 +220,25 @@ def test_triggers_run_as_the_table_owner_with_an_empty_search_path(pair):
     pair.assert_same("t")
     events = ["BEFORE INSERT", "BEFORE UPDATE", "AFTER UPDATE", "BEFORE DELETE", "AFTER TRUNCATE"]
     assert pair.sub("TABLE log") == [(event, "ann", "{}") for event in events]
+
+
+def test_warning_about_a_sequence_has_a_statement_that_needs_no_publisher(pair):
+    pair.pub("INSERT INTO t (v) VALUES (1), (2)")
+    pair.subscribe()
+    hints = []
+    with psycopg.connect(pair.world.postgres_url, autocommit=True) as connection:
+        connection.add_notice_handler(lambda notice: hints.append(notice.message_hint))
+        connection.execute("ALTER SUBSCRIPTION s DISABLE")
+    (hint,) = hints
+    pair.sub(hint.partition("without the publisher: ")[2])
+    assert pair.sub("INSERT INTO t (v) VALUES (3) RETURNING k") == [(3,)]
+
+
+def test_error_about_a_missing_table_says_how_to_subscribe_to_it(pair):
+    pair.subscribe()
+    pair.pub("CREATE TABLE refunds (k int PRIMARY KEY); INSERT INTO refunds VALUES (1)")
+    pair.until("error IS NOT NULL")
+    assert "REFRESH PUBLICATION" in str(pair.status("*"))
 
 
 def test_subscriber_sequences_are_reported_as_behind_until_refresh_sequences(pair):

@@ -9,6 +9,7 @@ import msgspec
 
 from txndb.client import Connection
 from txndb.shell.arguments import CommandError, unquoted, words
+from txndb.shell.names import INTERNAL_TABLES
 from txndb.shell.runner import Runner
 
 _DATABASES: Final = """\
@@ -129,6 +130,10 @@ FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamesp
 WHERE strpos(%s, c.relkind::text) > 0 AND n.nspname ~ %s AND c.relname ~ %s
   AND (%s OR n.nspname !~ '^(pg_catalog$|information_schema$|pg_toast)')
 ORDER BY 1, 2"""
+_INTERNAL_RELATIONS: Final = """\
+SELECT 'txndb_internal' AS "Schema", name AS "Name", 'view' AS "Type", 'root' AS "Owner"
+FROM unnest(%s::text[]) name WHERE name ~ %s ORDER BY 2"""
+"""The system catalog does not list these."""
 _POLICIES: Final = """\
 SELECT concat(policyname, ' AS ' || NULLIF(permissive, 'PERMISSIVE'), ' FOR ' || NULLIF(cmd, 'ALL'),
   ' TO ' || array_to_string(roles, ', '), ' USING ' || qual, ' WITH CHECK ' || with_check)
@@ -230,7 +235,11 @@ def relations(kinds: str, runner: Runner, argument: str, modifiers: str = "") ->
         more=(_INDEXED if "i" in kinds else "") + (_COMMENT + _SIZE if "+" in modifiers else "")
     )
     with_system = bool(pattern) or "S" in modifiers
-    runner.display.show(runner.conn.execute(query, (kinds, *_expressions(runner, pattern), with_system)))
+    schema, name = _expressions(runner, pattern)
+    if _pattern_parts(pattern)[:-1] == ["txndb_internal"] and {"r", "v"} & set(kinds):
+        runner.display.show(runner.conn.execute(_INTERNAL_RELATIONS, (INTERNAL_TABLES.split(), name)))
+    else:
+        runner.display.show(runner.conn.execute(query, (kinds, schema, name, with_system)))
 
 
 def list_databases(runner: Runner, argument: str, modifiers: str = "") -> None:

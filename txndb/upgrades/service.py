@@ -11,8 +11,9 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.session.shared.services import SqlServices
-from txndb.upgrades import correction_job, cron_functions, texts
+from txndb.upgrades import correction_job, texts
 from txndb.upgrades.colliding_oids import OidRepair
+from txndb.upgrades.cron_functions import CronRenewal
 from txndb.upgrades.maintenance import change_catalog
 from txndb.upgrades.named_constants import follow_renames
 from txndb.upgrades.outdated import Findings, Outdated, Survey
@@ -35,12 +36,12 @@ class Upgrades:
         self._monotonic_us = monotonic_us
         self._is_in_charge = is_in_charge
         self._oid_repair = OidRepair(services)
+        self._cron_renewal = CronRenewal(services)
         self._newest = Catalog(0, ())
         self._survey = Survey(services.virtual)
         self._findings = Findings([], [])
         self._troubles: dict[str, str] = {}
         self._last_round_us = -REFRESH_US
-        self._has_old_cron_functions = False
         self._is_running = False
         services.may_keep_old_results = self._may_keep_old_results
 
@@ -64,11 +65,12 @@ class Upgrades:
     async def before_session(self, info: SessionInfo) -> None:
         is_dump = info.application_name == "pg_dump"
         await self._oid_repair.before_session(self._newest, info.database_id, is_dump=is_dump)
+        await self._cron_renewal.before_session(self._newest, info.database_id)
 
     def on_time(self) -> None:
         """Start a round if one is due. The node calls this about once a second."""
         has_news = self._newest.version > self._survey.catalog.version
-        is_unfinished = any(self._findings) or texts.are_left(self._newest) or self._has_old_cron_functions
+        is_unfinished = any(self._findings) or texts.are_left(self._newest)
         may_begin = (
             self._findings.correctable and self._may_correct() and not self._troubles.get("corrections")
         )
@@ -93,11 +95,8 @@ class Upgrades:
             self.on_catalog((await services.leases.acquire_at(services.kv.snapshot())).catalog)
         self._findings = await self._survey.advance(self._newest)
         self._troubles = self._describe_findings()
-        self._has_old_cron_functions = bool(cron_functions.renewed_functions(self._newest.tracking(None)))
         if not self._is_in_charge():
             return
-        if self._has_old_cron_functions:
-            await change_catalog(services, "upgrade", cron_functions.renew_functions)
         if texts.are_left(self._newest):
             await change_catalog(services, "upgrade", _convert_texts)
         if self._findings.correctable and self._may_correct():

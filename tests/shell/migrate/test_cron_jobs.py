@@ -1,8 +1,12 @@
 """A cutover carries over the jobs of pg_cron."""
 
+from contextlib import closing
+
 import pytest
 
 from tests.support.migrations import migrate, on_newest_postgres, sql
+from txndb.shell.migrate.database import Database
+from txndb.shell.migrate.older_targets import adapted
 from txndb.tools.localcluster import LocalCluster
 
 pytestmark = pytest.mark.process
@@ -45,3 +49,9 @@ def test_cutover_hands_over_the_jobs_of_the_database_and_lists_the_others(databa
             source, "SELECT jobid, jobname FROM cron.job WHERE active AND database = 'db' ORDER BY 1"
         )
         assert active == [(2, "expire"), (3, None), (5, "odd"), (6, "added")]
+
+
+def test_extension_of_an_old_pg_cron_is_created_in_the_schema_that_txndb_requires(node):
+    with closing(Database("target", node.url)) as target, target.transaction(commits=False):
+        (statement,) = adapted(["CREATE EXTENSION IF NOT EXISTS pg_cron WITH SCHEMA public"], target)
+        assert target.refusal_of(statement) == ""

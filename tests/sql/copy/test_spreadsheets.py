@@ -56,6 +56,7 @@ def test_file_loads(table, options, text, rows):
         ("three", CSV, "id,a,c\n1,x,y\n", "use the option HEADER", 1),
         ("three", CSV, f"{MARK}1,x,y\n", "byte order mark", 1),
         ("three", HEADER, "id;a;c\n1;x;y\n", "DELIMITER ';'", 2),
+        ("two", HEADER, "a,b,\n1,x,\n", "Field 3 of the header line names no column", 2),
         ("three", HEADER, "a,id\nx,1\n", "column list (a, id)", 2),
         ("three", HEADER, "id,a,c\n\n1,x,y\n\n,,\n", "empty row of a spreadsheet", 5),
         ("three", CSV, "\n" * 12 + '1,"x\n",y\n\n\n1,x,y\n\n', "duplicate key", 17),

@@ -203,3 +203,9 @@ def test_psql_catalog_queries_parse(postgres_records) -> None:
 def test_pgbench_statements_parse(postgres_records) -> None:
     for sql in captured_statements(postgres_records):
         parse(sql)
+
+
+def test_alter_system_names_the_ways_to_change_a_setting() -> None:
+    with pytest.raises(FeatureNotSupportedError) as raised:
+        parse("ALTER SYSTEM SET work_mem = '8MB'")
+    assert "--set" in raised.value.hint and "ALTER DATABASE" in raised.value.hint

@@ -116,7 +116,7 @@ def _obstacle(target: Database, job: Job) -> str:
         except StatementError as error:
             if error.sqlstate not in (SqlState.INVALID_PARAMETER_VALUE, SqlState.FEATURE_NOT_SUPPORTED):
                 raise
-            return str(error)
+            return str(error.args[0])
     return ""
 
 

@@ -1,4 +1,4 @@
-"""Rewrites the statements of pg_dump 18 for an older PostgreSQL, where that has other syntax for the same thing.
+"""Rewrites the statements of pg_dump 18 for a target of another version, which has other syntax for the same thing.
 
 What the older version cannot express stays as it is, so that the target refuses it and the report names it.
 """
@@ -20,12 +20,13 @@ _NOT_NULL: Final = re.compile(rf"\n    (?:CONSTRAINT {_NAME} )?NOT NULL (?P<colu
 _PRIVILEGES: Final = re.compile(
     rf"(?:ALTER DEFAULT PRIVILEGES FOR ROLE {_NAME} (?:IN SCHEMA {_NAME} )?)?(?:GRANT|REVOKE) ([A-Z,]+) ON "
 )
+_CREATE_CRON: Final = "CREATE EXTENSION IF NOT EXISTS pg_cron WITH SCHEMA"
 
 
 def adapted(statements: Sequence[str], target: Database) -> list[str]:
     found = list(statements)
-    if target.is_txndb:
-        return found
+    if target.is_txndb:  # Before its version 1.5, pg_cron named another schema, in which it had no objects.
+        return [f"{_CREATE_CRON} pg_catalog" if sql.startswith(_CREATE_CRON) else sql for sql in found]
     if target.major_version < NOT_NULL_CONSTRAINTS_SINCE:
         found = [part for statement in found for part in _with_separate_not_nulls(statement)]
     if target.major_version < MAINTAIN_SINCE:

@@ -156,6 +156,11 @@ class OpeningReader:
             return Doubt(
                 f"the header line names only {len(fields)} of {width} columns", _column_list_advice(named)
             )
+        if len(fields) > width and sorted(filter(None, named)) == sorted(self._columns):
+            return Doubt(
+                f"field {named.index('') + 1} of the header line names no column",
+                "Remove that field from every line, or load the file into a table that has a column for it.",
+            )
         for number, (name, column) in enumerate(zip(named, self._columns, strict=False), 1):
             if name and name != column and len(fields) > 1:
                 return Doubt(

@@ -231,7 +231,7 @@ class RowReader:
         """Name the likely cause of an error that a record has raised, if the layout of the file shows one."""
         if error.hint or not error.code.startswith(("22", "23")):
             return
-        is_empty_row = self._skips_empty_lines and not record.strip(self._layout.delimiter)
+        is_empty_row = self._skips_empty_lines and not record.strip(f"{self._layout.delimiter} ")
         if is_empty_row and error.code != SqlState.BAD_COPY_FILE_FORMAT:
             error.hint = "The line has no values, like an empty row of a spreadsheet. Remove it."
         elif self._doubt is not None:

@@ -251,8 +251,9 @@ def _reject_unsupported_object(sql: str, tokens: list[Token]) -> None:
         following = tokens[at + 1].value
         if kind.value != "user" or following == "mapping":
             name += f" {following}"
+    hint = "Use ALTER DATABASE ... SET, or start each node with --set NAME=VALUE." if name == "system" else ""
     raise FeatureNotSupportedError(
-        f"{word.upper()} {name.upper()} is not supported yet", position=first.start + 1
+        f"{word.upper()} {name.upper()} is not supported yet", hint=hint, position=first.start + 1
     )
 
 

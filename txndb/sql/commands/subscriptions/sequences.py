@@ -12,6 +12,7 @@ from txndb.sql.session.session import Session
 from txndb.sql.subscriptions.publisher import Publisher, quote_name
 from txndb.sql.subscriptions.state import JobState
 from txndb.sql.types.core import INT2, INT4, INT8
+from txndb.sql.types.text.strings import quote_literal
 from txndb.sql.workers.subscriptions.tables import schema_name_of
 
 
@@ -70,9 +71,12 @@ async def warn_about_sequences(session: Session, subscription: SubscriptionDesc)
             (counter,) = await session.services.sequences.read([sequence])
             next_value = _next_value(sequence, counter.last_value, counter.is_called)
             if used is not None and (used - next_value) * sequence.increment >= 0:
+                name = quote_name(catalog.descriptors[sequence.schema_id].name, sequence.name)
+                statement = f"SELECT setval({quote_literal(name)}, {extreme}({quote_name(column.name)})) FROM {source}"
                 session.notice(
                     "WARNING",
                     SqlState.WARNING,
                     f'sequence "{sequence.name}" is behind column "{column.name}" of table "{table.name}"',
-                    hint="Before inserting rows, use ALTER SUBSCRIPTION ... REFRESH SEQUENCES or setval().",
+                    hint="Before inserting rows, use ALTER SUBSCRIPTION ... REFRESH SEQUENCES, "
+                    f"or without the publisher: {statement}",
                 )

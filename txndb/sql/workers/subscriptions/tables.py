@@ -21,7 +21,12 @@ def find_target(catalog: Catalog, database_id: int, schema_name: str, name: str)
     schema = catalog.schema(schema_name, database_id)
     table = None if schema is None else catalog.relation(database_id, name, schema.id)
     if table is None:
-        raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{schema_name}.{name}" does not exist')
+        raise sql_error(
+            SqlState.UNDEFINED_TABLE,
+            f'relation "{schema_name}.{name}" does not exist',
+            hint="Create the table as it is on the publisher. If the subscription exists, then run "
+            "ALTER SUBSCRIPTION ... REFRESH PUBLICATION.",
+        )
     if not isinstance(table, TableDesc) or table.query is not None:
         raise sql_error(
             SqlState.WRONG_OBJECT_TYPE,
