@@ -226,9 +226,14 @@ def test_warning_about_a_sequence_has_a_statement_that_needs_no_publisher(pair):
     pair.pub("INSERT INTO t (v) VALUES (1), (2)")
     pair.subscribe()
     hints = []
-    with psycopg.connect(pair.world.postgres_url, autocommit=True) as connection:
-        connection.add_notice_handler(lambda notice: hints.append(notice.message_hint))
-        connection.execute("ALTER SUBSCRIPTION s DISABLE")
+    url = pair.world.postgres_url
+
+    def disable():
+        with psycopg.connect(url, autocommit=True) as connection:
+            connection.add_notice_handler(lambda notice: hints.append(notice.message_hint))
+            connection.execute("ALTER SUBSCRIPTION s DISABLE")
+
+    pair.world.run(disable)
     (hint,) = hints
     pair.sub(hint.partition("without the publisher: ")[2])
     assert pair.sub("INSERT INTO t (v) VALUES (3) RETURNING k") == [(3,)]
