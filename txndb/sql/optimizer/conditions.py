@@ -14,13 +14,9 @@ from txndb.sql.plan.expr import (
     Coalesce,
     Col,
     Expr,
-    InList,
     IsDistinct,
-    IsTest,
     MinMax,
-    Not,
     Or,
-    Quantified,
     columns_of,
     conjuncts,
     is_volatile,
@@ -221,29 +217,3 @@ def _is_total(expr: Expr) -> bool:
         return expr.type.kind == ValueKind.DECIMAL and expr.type.category == "N"
     is_pattern = "~~" in expr.name and bool(columns_of(expr.args[-1]))
     return expr.name in _TOTAL_OPERATORS and not is_pattern and expr.args[0].type.kind != ValueKind.RECORD
-
-
-def rejects_null(condition: Expr, ids: Collection[int]) -> bool:
-    """Whether the condition cannot be true when all of the columns `ids` are NULL."""
-    match condition:
-        case And():
-            return any(rejects_null(arg, ids) for arg in condition.args)
-        case Or():
-            return all(rejects_null(arg, ids) for arg in condition.args)
-        case IsTest(test="NULL", negated=True) | IsTest(test="TRUE" | "FALSE", negated=False):
-            return _is_null(condition.arg, ids)
-        case Quantified(all=False):
-            return _is_null(condition.left, ids)
-    return _is_null(condition, ids)
-
-
-def _is_null(expr: Expr, ids: Collection[int]) -> bool:
-    """Whether the expression is NULL when all of the columns `ids` are."""
-    match expr:
-        case Col():
-            return expr.id in ids
-        case Not() | InList():
-            return _is_null(expr.arg, ids)
-        case Call(strict=True):
-            return any(_is_null(arg, ids) for arg in expr.args)
-    return False

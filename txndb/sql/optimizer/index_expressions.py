@@ -8,18 +8,16 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.sql.catalog.descriptors import IndexDesc
-from txndb.sql.optimizer.conditions import rejects_null
 from txndb.sql.optimizer.properties import by_position, ids_of
 from txndb.sql.optimizer.restrictions import RestrictionFinder
 from txndb.sql.parse.lists import UNPADDED_ITEMS_MAX
 from txndb.sql.plan.expr import (
     OUTER_PARAM,
+    And,
     Call,
-    Col,
     Const,
     Expr,
     InList,
-    IsTest,
     Or,
     Param,
     columns_of,
@@ -27,9 +25,10 @@ from txndb.sql.plan.expr import (
     is_volatile,
     walk,
 )
+from txndb.sql.plan.implication import implies
 from txndb.sql.plan.logical import Scan
 from txndb.sql.plan.physical import InvertedSearch
-from txndb.sql.types.core import INTEGER_OIDS, TEXT_OIDS
+from txndb.sql.types.core import BOOL, INTEGER_OIDS, TEXT_OIDS
 from txndb.sql.types.representations import ValueKind
 
 _FOUND_BY_ILIKE: Final = ("ascii ~~*", "full ~~*", "icu ~~*")
@@ -45,15 +44,10 @@ def predicate_of(scan: Scan, index: IndexDesc) -> list[Expr]:
 
 def is_implied(scan: Scan, index: IndexDesc, filters: Sequence[Expr]) -> bool:
     """Whether the filters imply the index's predicate. This is always true for an index without one."""
+    if index.where < 0:
+        return True
     parts = predicate_of(scan, index)
-    return index.where < 0 or (bool(parts) and all(_follows_from(part, filters) for part in parts))
-
-
-def _follows_from(part: Expr, filters: Sequence[Expr]) -> bool:
-    match part:
-        case IsTest(test="NULL", negated=True, arg=Col() as column) if column.type.kind != ValueKind.RECORD:
-            return any(rejects_null(condition, {column.id}) for condition in filters)
-    return part in filters
+    return bool(parts) and implies(And(BOOL, tuple(filters)), And(BOOL, tuple(parts)))
 
 
 def inverted_searches(scan: Scan, filters: Sequence[Expr]) -> Iterator[tuple[InvertedSearch, Expr]]:

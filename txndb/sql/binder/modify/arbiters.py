@@ -14,7 +14,6 @@ import msgspec
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.definitions.restorer import restore
-from txndb.sql.binder.modify.implication import implies
 from txndb.sql.binder.scalar.coerce import with_oids
 from txndb.sql.binder.scalar.collations import without_collate_clause
 from txndb.sql.binder.scalar.corrections import with_corrections
@@ -23,6 +22,7 @@ from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.parse import ast
 from txndb.sql.plan.canonical import canonical, late_constants
 from txndb.sql.plan.expr import And, Const, Expr, columns_of, conjuncts
+from txndb.sql.plan.implication import implies
 from txndb.sql.types.core import BOOL
 from txndb.sql.types.corrections import ALL_CORRECTIONS
 

@@ -11,11 +11,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.sql.optimizer.conditions import rejects_null, split
+from txndb.sql.optimizer.conditions import split
 from txndb.sql.optimizer.properties import by_position, ids_of
 from txndb.sql.optimizer.rules.push_filters import push, push_filters
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan.expr import Col, Const, Expr, IsTest
+from txndb.sql.plan.implication import rejects_null
 from txndb.sql.plan.logical import JoinKind
 from txndb.sql.types.representations import ValueKind
 
