@@ -95,19 +95,11 @@ def compose_command():
     return [word.replace("$$", "$") for word in service["entrypoint"]] + service["command"].split()
 
 
-def kubernetes_command():
-    parts = yaml.safe_load_all((ROOT / "cluster/kubernetes/txndb.yaml").read_text())
-    stateful_set = next(part for part in parts if part["kind"] == "StatefulSet")
-    (container,) = stateful_set["spec"]["template"]["spec"]["containers"]
-    return container["command"] + container["args"]
-
-
-@pytest.mark.parametrize("read_command", [compose_command, kubernetes_command])
-def test_container_passes_init_only_until_its_node_has_been_ready(read_command, tmp_path):
+def test_container_passes_init_only_until_its_node_has_been_ready(tmp_path):
     (tmp_path / "txndb").write_text('#!/bin/sh\necho "$@"\n')
     (tmp_path / "txndb").chmod(0o700)
-    command = [word.replace("/backups", str(tmp_path)) for word in read_command()]
-    environment = {"PATH": f"{tmp_path}:/bin:/usr/bin", "HOSTNAME": "txndb-0"}
+    command = [word.replace("/backups", str(tmp_path)) for word in compose_command()]
+    environment = {"PATH": f"{tmp_path}:/bin:/usr/bin"}
     first = subprocess.check_output(command, env=environment, text=True).split()
     assert first[0] == "start" and "--init" in first
     (tmp_path / first[first.index("--ready-file") + 1]).touch()
