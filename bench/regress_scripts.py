@@ -14,7 +14,7 @@ from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 
-from txndb.shell.statements import copies_in, is_blank, pieces, spans, split_command
+from txndb.text.statements import copies_in, is_blank, pieces, spans, split_command
 
 SETUP = "test_setup"
 PLPGSQL_DIRECTORY = "../../pl/plpgsql/src"

@@ -12,9 +12,9 @@ from tests.support.backup.databases import rows
 from txndb.errors import SqlError
 from txndb.primitives.ids import make_timestamp
 from txndb.resources.limits import NodeLimits
-from txndb.server.disk import buckets
-from txndb.server.disk.cloud_access import CloudAccess
-from txndb.server.disk.locations import open_location
+from txndb.server.backup_locations import buckets
+from txndb.server.backup_locations.cloud_access import CloudAccess
+from txndb.server.backup_locations.locations import open_location
 from txndb.sql.backup.archive import (
     Archive,
     BackupTarget,

@@ -19,8 +19,8 @@ from txndb.sim.machine.bucket import Bucket
 from txndb.sim.machine.disk import FREE_BYTES
 from txndb.sql.backup.archive import FILES_AT_ONCE
 from txndb.sql.backup.protected_timestamps import read_protected_timestamps
+from txndb.sql.job_types import concurrent_index
 from txndb.sql.jobs import claims, records
-from txndb.sql.workers import concurrent_index
 
 ROWS = 60
 BACKUP_BYTES = 4000

@@ -9,7 +9,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import BINARY_VERSION, PREVIOUS_VERSION
 from txndb.sim.machine.bucket import Bucket
 from txndb.sql.backup.archive import CredentialsError
-from txndb.sql.workers import job_runner
+from txndb.sql.job_types import job_runner
 
 TABLE = "CREATE TABLE t AS SELECT 1 AS v"
 

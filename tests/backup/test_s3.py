@@ -22,8 +22,8 @@ from tests.support.sql.dumps import SCRIPT, definitions, restored, rows
 from tests.support.waiting import wait_until
 from txndb.errors import SqlError
 from txndb.resources.limits import NodeLimits
-from txndb.server.disk import bucket_clients, buckets
-from txndb.server.disk.locations import open_location
+from txndb.server.backup_locations import bucket_clients, buckets
+from txndb.server.backup_locations.locations import open_location
 from txndb.tools.localcluster import LocalCluster
 
 
@@ -196,7 +196,7 @@ def test_child_that_was_forked_after_a_request_is_refused_at_once(bucket):
     program = """
 import asyncio, os, signal
 from txndb.errors import SqlError
-from txndb.server.disk.locations import open_location
+from txndb.server.backup_locations.locations import open_location
 
 asyncio.run(open_location("s3://backups").names())
 if not os.fork():

@@ -4,8 +4,8 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.cluster.placement_world import PlaceWorld
-from txndb.cluster import sqlnode
 from txndb.cluster.housekeeping.background import BackgroundTasks
+from txndb.cluster.sql import layer
 from txndb.encoding.keys import SEQUENCES, prefix_end
 from txndb.errors import SqlError
 from txndb.sql.catalog.store import garbage_span
@@ -45,7 +45,7 @@ def test_small_dropped_indexes_share_their_transactions(monkeypatch):
 
 def test_round_of_collection_grows_with_the_backlog(monkeypatch):
     world = world_with_garbage(monkeypatch)
-    monkeypatch.setattr(sqlnode, "GARBAGE_CHUNKS_MAX", 1)
+    monkeypatch.setattr(layer, "GARBAGE_CHUNKS_MAX", 1)
     monkeypatch.setattr(garbage, "GARBAGE_CHUNK_KEYS", 2)
     world.run(world.node(1).sql.collect_garbage())
     assert backlog(world) == 0

@@ -8,7 +8,7 @@ import itertools
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.cluster.handovers import Handovers
+from txndb.cluster.locks.handovers import Handovers
 from txndb.cluster.policy import Policy
 from txndb.encoding.keys import TABLES
 from txndb.errors import RetryError, UnavailableError

@@ -4,7 +4,7 @@ import pytest
 
 import txndb
 from tests.support.cluster.placement_world import PlaceWorld
-from txndb.cluster.sqlnode import SqlNode
+from txndb.cluster.sql.layer import SqlNode
 from txndb.errors import TxndbError, UnavailableError
 
 CREATE = "CREATE TABLE s (id int PRIMARY KEY USING HASH WITH (bucket_count = 3), v int)"

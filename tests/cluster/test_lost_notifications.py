@@ -4,7 +4,7 @@ import pytest
 
 import txndb
 from tests.support.client.simulated import core_of
-from txndb.cluster import notifier
+from txndb.cluster.sql import notifier
 from txndb.errors import OutcomeUnknownError
 from txndb.sql.session import notifications
 from txndb.testing.world import SimulatedCluster

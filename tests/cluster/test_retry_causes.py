@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.cluster.clients import OK, POSTGRES_18, Client
 from tests.support.cluster.lease_world import dispose_worlds, leased
-from txndb.cluster import reclaims
+from txndb.cluster.locks import reclaims
 from txndb.errors import reasons
 from txndb.errors.retry_causes import MESSAGES, RetryCause
 from txndb.primitives.metric_labels import labeled

@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.sql.statistics import sampling
-from txndb.storage import extents
+from txndb.storage import extent_map as extents
 from txndb.txn.reads.snapshots import SnapshotReads
 
 ROWS = 40_000

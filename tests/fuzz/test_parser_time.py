@@ -16,12 +16,12 @@ from tests.support.fuzz.values import VALUES
 from tests.support.sql.harness import new_session
 from txndb.client.placeholders import convert
 from txndb.errors import TxndbError
-from txndb.shell.statements import spans
 from txndb.sql.parse import normalize, parse, scan, tokenize
 from txndb.sql.session.shared.redaction import fingerprint
 from txndb.sql.types.numeric.templates import number_to_char
 from txndb.sql.types.text.identifiers import parse_ident
 from txndb.sql.types.zones import find_zone
+from txndb.text.statements import spans
 
 pytestmark = pytest.mark.fuzz
 

@@ -8,7 +8,7 @@ from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.cluster.placement_world import PlaceWorld
 from tests.support.replication.consumer import CREATE_SLOT, changes, error_of
 from txndb.cluster.feed import monitor, slot_monitor
-from txndb.cluster.sqlnode import SqlNode
+from txndb.cluster.sql.layer import SqlNode
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sql.replication.sorting import SortedChanges
 

@@ -22,10 +22,10 @@ from txndb.client.passwords import Login
 from txndb.client.routing import host_and_port, open_advertised
 from txndb.client.target import parse_target
 from txndb.client.waiting import BLOCKING, finish
+from txndb.migrate.database import Database
 from txndb.pgwire.wanted_node import CLUSTER_ID_PARAMETER, NODE_SETTING
 from txndb.shell.cli import main
 from txndb.shell.main import DEFAULT_TARGET
-from txndb.shell.migrate.database import Database
 from txndb.shell.passwords import log_in
 from txndb.testing.world import SimulatedCluster
 

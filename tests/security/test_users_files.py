@@ -5,7 +5,7 @@ import io
 import pytest
 
 from txndb.client import service_file, stored_passwords
-from txndb.server.disk.cloud_access import CloudAccess
+from txndb.server.backup_locations.cloud_access import CloudAccess
 from txndb.shell import backup
 
 

@@ -45,7 +45,7 @@ def test_data_files_are_owner_only_and_looser_permissions_are_fixed_at_start(tmp
 
 
 def test_rocksdb_keeps_its_bloom_filter_and_cache_size_when_reopened(tmp_path) -> None:
-    from txndb.storage import rocks
+    from txndb.storage.rocks import engine as rocks
 
     for _ in range(2):
         with closing(rocks.RocksEngine(str(tmp_path), cache_bytes=48 << 20)) as engine:
@@ -54,7 +54,7 @@ def test_rocksdb_keeps_its_bloom_filter_and_cache_size_when_reopened(tmp_path) -
 
 
 def test_storage_engine_reports_a_compaction_backlog_without_stalling_writes(tmp_path) -> None:
-    from txndb.storage import rocks
+    from txndb.storage.rocks import engine as rocks
 
     with closing(rocks.RocksEngine(str(tmp_path))) as engine:
         engine._db.set_options({"disable_auto_compactions": "true"})
@@ -75,7 +75,7 @@ def test_storage_engine_reports_a_compaction_backlog_without_stalling_writes(tmp
 
 
 def test_compactions_are_deferred_during_a_bulk_load(tmp_path) -> None:
-    from txndb.storage import rocks
+    from txndb.storage.rocks import engine as rocks
 
     def compacts_at() -> int:
         engine.sync()

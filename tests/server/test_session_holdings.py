@@ -18,7 +18,7 @@ from txndb.pgwire import frontend
 from txndb.pgwire.backend import ErrorResponse, NoticeResponse, NotificationResponse
 from txndb.server import embedded
 from txndb.server.disk.scratch import FileScratch
-from txndb.storage import extents
+from txndb.storage import extent_map as extents
 
 KB = 1024
 WORKING_BYTES = 4096 * KB

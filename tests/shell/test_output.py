@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from txndb.client import DatabaseError
 from txndb.shell.output import format_error
-from txndb.shell.statements import copies_in, copies_out, cut, is_blank, split_command
+from txndb.text.statements import copies_in, copies_out, cut, is_blank, split_command
 
 
 @pytest.mark.parametrize(

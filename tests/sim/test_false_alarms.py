@@ -13,7 +13,7 @@ from txndb.sim.machine.process import SHORT_VERSIONS_US, node_parts
 from txndb.sim.operators.jobs import JobActor
 from txndb.sim.options import draw_options
 from txndb.sim.world import World
-from txndb.sql.workers import backup_job
+from txndb.sql.job_types import backup_job
 
 
 def test_backup_that_a_full_disk_leaves_without_a_job_is_restored_and_accepted(monkeypatch):

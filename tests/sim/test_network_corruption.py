@@ -12,7 +12,7 @@ from tests.support.cluster.lagging import applied, fall_behind
 from tests.support.cluster.lease_world import TABLES_RANGE, LeaseWorld
 from tests.support.sim.network import Member, Net
 from txndb.cluster.clocks.watch import ClockWatch
-from txndb.cluster.statisticspeers import StatisticsPeers
+from txndb.cluster.sql.statistics import StatisticsPeers
 from txndb.errors import DamagedError, TxndbError
 from txndb.sim.machine.network import NetworkOptions, damaged
 

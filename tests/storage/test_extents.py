@@ -17,8 +17,11 @@ from txndb.encoding.keys import (
     table_prefix,
 )
 from txndb.primitives.ids import TIMESTAMP_MAX
-from txndb.storage import extent_garbage, extent_sizes, extents, history, mvcc, recent_changes
+from txndb.storage import extent_map as extents
+from txndb.storage import history, mvcc, recent_changes
 from txndb.storage.engine import WriteBatch
+from txndb.storage.extents import garbage as extent_garbage
+from txndb.storage.extents import sizes as extent_sizes
 from txndb.storage.memory import MemoryEngine
 from txndb.storage.versioned import DATA_END, LIVE_VALUE_BYTES_MAX, VersionedEngine
 

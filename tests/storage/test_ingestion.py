@@ -20,9 +20,11 @@ from txndb.encoding.keys import (
     table_prefix,
 )
 from txndb.sim.machine.engine import EngineStore
-from txndb.storage import extent_garbage, extents, version_files
+from txndb.storage import extent_map as extents
+from txndb.storage import version_files
 from txndb.storage.deletions import BYTES_MAX, RecentDeletions
 from txndb.storage.engine import WriteBatch
+from txndb.storage.extents import garbage as extent_garbage
 from txndb.storage.memory import MemoryEngine
 from txndb.storage.versioned import LIVE_END, LIVE_VALUE_BYTES_MAX, VersionedEngine, timestamp_of
 from txndb.storage.views import ChangedVersions

@@ -127,7 +127,7 @@ def test_p3_truncated_write_ahead_log_loses_only_the_most_recent_write_batches(
 
 def test_p3_a_write_that_fills_the_buffer_is_synced_before_the_memtable_is_switched(tmp_path: Path) -> None:
     """A write that fills RocksDB's write buffer triggers `flush_memtables`, which makes all earlier writes durable."""
-    from txndb.storage.rocks import FORCED_FLUSH_BYTES
+    from txndb.storage.rocks.engine import FORCED_FLUSH_BYTES
 
     source = tmp_path / "db"
     engine = open_engine("rocks", source)

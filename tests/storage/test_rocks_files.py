@@ -5,8 +5,9 @@ from contextlib import closing
 
 from rocksdict import SstFileWriter
 
-from txndb.storage import rocks, rocks_space
 from txndb.storage.engine import WriteBatch
+from txndb.storage.rocks import engine as rocks
+from txndb.storage.rocks import space as rocks_space
 
 FILES = 300
 

@@ -13,8 +13,8 @@ import pytest
 from tests.support.breadth import first_seeds_in_gate
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
-from txndb.storage.rocks import FLUSH_GAPS, RocksEngine
-from txndb.storage.rocks_cursor import GAP_ENTRIES_MIN
+from txndb.storage.rocks.cursor import GAP_ENTRIES_MIN
+from txndb.storage.rocks.engine import FLUSH_GAPS, RocksEngine
 
 
 @pytest.mark.parametrize("seed", first_seeds_in_gate(2, range(4)))

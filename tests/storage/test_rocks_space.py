@@ -12,10 +12,11 @@ from unittest.mock import Mock
 import pytest
 
 from tests.support.waiting import wait_until
-from txndb.storage import rocks_options, rocks_space
 from txndb.storage.engine import WriteBatch
-from txndb.storage.rocks import RocksEngine
-from txndb.storage.rocks_space import GARBAGE_BYTES_MIN
+from txndb.storage.rocks import options as rocks_options
+from txndb.storage.rocks import space as rocks_space
+from txndb.storage.rocks.engine import RocksEngine
+from txndb.storage.rocks.space import GARBAGE_BYTES_MIN
 
 DATA_BYTES = 3 * GARBAGE_BYTES_MIN // 2
 

@@ -16,11 +16,12 @@ import pytest
 from tests.support.breadth import first_seeds_in_gate
 from tests.support.storage.engines import write
 from txndb.errors import CorruptionError, StoreError
-from txndb.storage import sqlite, sqlite_writer
 from txndb.storage.memory import MemoryEngine
-from txndb.storage.sqlite import SqliteEngine
-from txndb.storage.sqlite_schema import DATABASE_NAME, INLINE_BYTES_MAX, PAGE_BYTES, connect, log_path
-from txndb.storage.sqlite_snapshots import Snapshot
+from txndb.storage.sqlite import engine as sqlite
+from txndb.storage.sqlite import writer as sqlite_writer
+from txndb.storage.sqlite.engine import SqliteEngine
+from txndb.storage.sqlite.schema import DATABASE_NAME, INLINE_BYTES_MAX, PAGE_BYTES, connect, log_path
+from txndb.storage.sqlite.snapshots import Snapshot
 
 ALL = (b"", b"\xff" * 9)
 MB = 1024 * 1024
@@ -387,7 +388,7 @@ def test_damaged_log_never_mixes_old_and_new_pages(tmp_path, monkeypatch, copied
         states.append(list(engine.iterate(*ALL)))
         old_pages = live.read_bytes()
         if copied == "half":  # The crash comes before the end of the copy is recorded.
-            monkeypatch.setattr("txndb.storage.sqlite_copies.CopyRecord.finish", lambda record: None)
+            monkeypatch.setattr("txndb.storage.sqlite.copies.CopyRecord.finish", lambda record: None)
         if copied != "nothing":
             engine._writer.copy_log()
         shutil.copytree(live.parent, crashed.parent)
@@ -405,7 +406,7 @@ def test_damaged_log_never_mixes_old_and_new_pages(tmp_path, monkeypatch, copied
 
 
 def test_commit_numbers_may_wrap_around(tmp_path, monkeypatch):
-    monkeypatch.setattr("txndb.storage.sqlite_copies.COMMIT_NUMBERS", 8)
+    monkeypatch.setattr("txndb.storage.sqlite.copies.COMMIT_NUMBERS", 8)
     for count in range(1, 12):
         with closing(SqliteEngine(str(tmp_path / str(count - 1)))) as engine:
             assert len(list(engine.iterate(*ALL))) == count - 1

@@ -8,7 +8,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from txndb.client.target import parse_target
 from txndb.errors import ProtocolError, SqlError
-from txndb.shell.migrate.address import connection_string
+from txndb.migrate.address import connection_string
 from txndb.sql.session.shared.redaction import fingerprint, for_log
 from txndb.sql.subscriptions.conninfo import Conninfo
 from txndb.sql.subscriptions.pgoutput import parse_message

@@ -7,9 +7,9 @@ import pytest
 
 from txndb.client import Error
 from txndb.sim.broken import without
+from txndb.sql.job_types.subscriptions import table_copy
+from txndb.sql.job_types.subscriptions.finder import RowFinder
 from txndb.sql.jobs import claims
-from txndb.sql.workers.subscriptions import table_copy
-from txndb.sql.workers.subscriptions.finder import RowFinder
 from txndb.testing.world import SimulatedCluster
 
 CREATE = (

@@ -26,7 +26,7 @@ import pytest
 
 from tests.support.releases import RELEASES, extract
 from tests.support.sql.harness import Database
-from txndb.cluster import sqlnode
+from txndb.cluster.sql import layer
 from txndb.releases.versions import BINARY_VERSION
 
 DIRECTORY = Path(__file__).parents[1] / "frozen"
@@ -67,7 +67,7 @@ def _freeze(request):
 
 def starting_as(version, *steps):
     """Return a context in which new clusters begin with the rows of `frozen_rows`, instead of an empty catalog."""
-    return mock.patch.object(sqlnode, "bootstrap_rows", return_value=frozen_rows(version, *steps))
+    return mock.patch.object(layer, "bootstrap_rows", return_value=frozen_rows(version, *steps))
 
 
 async def old_database(version, *steps, held_at=BINARY_VERSION):

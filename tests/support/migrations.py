@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from tests.support.postgres.server import REFERENCE_VERSION
-from txndb.shell.migrate.cli import command
+from txndb.migrate.cli import command
 
 LEFTOVERS = """SELECT pubname FROM pg_publication
     UNION ALL SELECT slot_name FROM pg_replication_slots WHERE database = current_database()

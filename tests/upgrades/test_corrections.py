@@ -10,8 +10,8 @@ from tests.support.breadth import only_in_gate
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.frozen import old_database, starting_as
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
+from txndb.migrate import compatibility
 from txndb.releases.versions import BINARY_VERSION, PREVIOUS_VERSION
-from txndb.shell.migrate import compatibility
 from txndb.upgrades import correction_job
 
 COLUMNS = """t text DEFAULT 'a12', c citext DEFAULT 'a', a int[] DEFAULT '{1}', r real DEFAULT 250000,

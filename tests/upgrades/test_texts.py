@@ -12,7 +12,7 @@ from tests.support.breadth import only_in_gate
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.frozen import frozen_rows, old_database, starting_as
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
-from txndb.cluster import sqlnode
+from txndb.cluster.sql import layer
 from txndb.errors import SqlError
 from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.catalog.store import descriptor_key, is_descriptor_key
@@ -49,7 +49,7 @@ async def at_version_4(script=SCHEMA, **edits):
         return msgspec.msgpack.encode(descriptor | edits.get(descriptor["name"], {}))
 
     frozen = [(key, edited(row) if is_descriptor_key(key) else row) for key, row in frozen_rows(4, script)]
-    with mock.patch.object(sqlnode, "bootstrap_rows", return_value=frozen):
+    with mock.patch.object(layer, "bootstrap_rows", return_value=frozen):
         db = await Database().start()
     return db, await db.session()
 

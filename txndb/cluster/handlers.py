@@ -7,16 +7,17 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from txndb.cluster import activity, hurries, probes, recalls, tracer, yield_requests
 from txndb.cluster.clocks import bound, lowering
 from txndb.cluster.clocks import watch as clockwatch
 from txndb.cluster.housekeeping.background import BackgroundTasks
 from txndb.cluster.housekeeping.clock_keeper import ClockKeeper
+from txndb.cluster.locks import hurries, probes, recalls, yield_requests
 from txndb.cluster.members import advertised, claim, host_clock, joining, version
 from txndb.cluster.members.silence import SilentPeers
 from txndb.cluster.placement.placement import Placement
 from txndb.cluster.role import NodeRole
-from txndb.cluster.sqlnode import SqlNode
+from txndb.cluster.sql import activity, tracer
+from txndb.cluster.sql.layer import SqlNode
 from txndb.cluster.wire import member_calls, relayed_calls
 from txndb.cluster.wire.messages import (
     AliveQuery,

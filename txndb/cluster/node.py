@@ -22,19 +22,20 @@ from typing import Any, TypeVar, TypeVarTuple
 import msgspec
 
 from txndb.clock import Clock
-from txndb.cluster import hurries, probes, recalls, yield_requests
 from txndb.cluster.clocks import bound
 from txndb.cluster.clocks.bound import ClockBound
 from txndb.cluster.descriptor_exchange import DescriptorExchange
 from txndb.cluster.environment import Environment
 from txndb.cluster.follower_reads import FollowerReads
 from txndb.cluster.handlers import ITEM_HANDLERS, answer_call
-from txndb.cluster.handovers import Handovers
 from txndb.cluster.health import Health
 from txndb.cluster.housekeeping.background import TICK_S, BackgroundTasks
 from txndb.cluster.housekeeping.clock_keeper import ClockKeeper
 from txndb.cluster.housekeeping.purge import Purge
 from txndb.cluster.identity import Identity, load_identity, load_members, members_batch, save_identity
+from txndb.cluster.locks import hurries, probes, recalls, yield_requests
+from txndb.cluster.locks.handovers import Handovers
+from txndb.cluster.locks.reclaims import Reclaims
 from txndb.cluster.loop_watch import LoopWatch
 from txndb.cluster.members import host_clock, joining, old_clusters
 from txndb.cluster.members.claim import check_sole_process
@@ -45,10 +46,9 @@ from txndb.cluster.options import NodeOptions
 from txndb.cluster.placement.keeper import add_first_policy
 from txndb.cluster.placement.placement import Placement
 from txndb.cluster.policy import DecommissionStage, Policy
-from txndb.cluster.reclaims import Reclaims
 from txndb.cluster.replicas.opening import open_log, reconcile_store
 from txndb.cluster.replicas.store import Store
-from txndb.cluster.sqlnode import SqlNode
+from txndb.cluster.sql.layer import SqlNode
 from txndb.cluster.wire import member_calls, relayed_calls
 from txndb.cluster.wire.calls import Calls, RemoteHandle
 from txndb.cluster.wire.messages import (
@@ -672,6 +672,9 @@ class Node:
         self._identity = identity
         save_identity(self.engine, identity)
         await self.store.writer.sync()
+
+    def has_pending_handovers(self) -> bool:
+        return self.handovers.are_pending
 
     def all_members(self) -> list[Member]:
         return self.membership.snapshot()

@@ -12,7 +12,6 @@ from typing import Protocol
 
 from txndb.cluster.clocks.bound import ClockBound
 from txndb.cluster.descriptor_exchange import DescriptorExchange
-from txndb.cluster.handovers import Handovers
 from txndb.cluster.identity import Identity
 from txndb.cluster.loop_watch import LoopWatch
 from txndb.cluster.members.version import ClusterVersion
@@ -66,7 +65,6 @@ class NodeRole(HoldingNode, KV, Protocol):
     loop_watch: LoopWatch
     clock_bound: ClockBound
     descriptor_exchange: DescriptorExchange
-    handovers: Handovers
     scheduler: Scheduler
     retired: asyncio.Event
     """Set when the node is decommissioned."""
@@ -99,6 +97,9 @@ class NodeRole(HoldingNode, KV, Protocol):
 
     def retire(self) -> None:
         """Stop this node, because it is decommissioned."""
+
+    def has_pending_handovers(self) -> bool:
+        """Whether a lock table is on its way to or from this node."""
 
     def all_members(self) -> list[Member]:
         """Every member as far as known, this one included."""

@@ -11,11 +11,11 @@ from txndb.console.markup import Html, progress_bar, state, table, tag
 from txndb.console.query import ROWS, Query
 from txndb.console.units import age, counted, duration, utc
 from txndb.sql.cron_scheduler import read_summaries
+from txndb.sql.job_types.cron_tables import RECENT_RUNS, JobSummary
 from txndb.sql.jobs.records import FINISHED_KEPT_US, JobRecord, Status, read_jobs
 from txndb.sql.jobs.schedule_health import ScheduleHealth, ScheduleState
 from txndb.sql.jobs.schedules import read_schedules
 from txndb.sql.session.shared.redaction import for_log
-from txndb.sql.workers.cron_tables import RECENT_RUNS, JobSummary
 from txndb.txn.gather import gather
 
 _STALE_US: Final = 5_000_000

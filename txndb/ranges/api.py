@@ -28,7 +28,7 @@ from txndb.primitives.ids import AttemptId, NodeId, RangeId, ReplicaId, Timestam
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.resources.limits import ANSWER_BYTES_MAX, FUTURE_US_MAX
 from txndb.storage.changes import Change, Resume
-from txndb.storage.extent_sizes import CountedSpan
+from txndb.storage.extents.sizes import CountedSpan
 from txndb.storage.history import Period
 
 Span = tuple[bytes, bytes | None]

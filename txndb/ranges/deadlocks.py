@@ -6,8 +6,8 @@ grace period.
 The search follows Chandy, Misra and Haas, "Distributed Deadlock Detection" (1983). It starts at the younger holder and
 follows who waits for whom. If that leads back to the older transaction, there is a cycle. Waits within this range are
 followed at once, whenever a lock holder begins to wait. If they lead to a transaction that does not wait here, a
-*probe* message goes to its gateway, and from there to the range where it waits (`txndb.cluster.probes`). Probes begin
-after `PROBE_US_MIN`, which is longer than most waits, and are repeated at growing intervals.
+*probe* message goes to its gateway, and from there to the range where it waits (`txndb.cluster.locks.probes`). Probes
+begin after `PROBE_US_MIN`, which is longer than most waits, and are repeated at growing intervals.
 
 Nothing here affects safety. A lost probe delays the wound until the grace period ends at the latest. An outdated one
 causes a wound that plain wound-wait would have caused too.

@@ -7,8 +7,8 @@ would push `read_ts` ahead of the clock by twice the clock error bound.
 The old leader serves nothing after it has made the handover. The handover is therefore accurate for the next term, but
 not for any later one.
 
-A large table is only announced in that message, and travels in *pieces* (`txndb.cluster.handovers`). The new leader
-indexes the locks of each piece as it arrives, and serves when it has all of them.
+A large table is only announced in that message, and travels in *pieces* (`txndb.cluster.locks.handovers`). The new
+leader indexes the locks of each piece as it arrives, and serves when it has all of them.
 
 A payload that does not decode, or was made for other range boundaries, is ignored, and so is a table of which a piece
 is missing. The gateways then reclaim their locks, and send them in pieces of the same form (Y1).

@@ -230,7 +230,7 @@ def start(
     gc.set_threshold(*GC_THRESHOLDS)  # before the imports, which make many objects and little garbage
     from txndb.errors import TxndbError
     from txndb.server import config as configs
-    from txndb.server.disk.cloud_access import CloudAccess
+    from txndb.server.backup_locations.cloud_access import CloudAccess
     from txndb.server.disk.encryption import EncryptedDirectory
     from txndb.server.environment import stderr_event
     from txndb.server.main import EXIT_CANNOT_START, EXIT_OK, explain

@@ -24,7 +24,7 @@ from txndb.cluster.quantities import SIZE_UNITS, read_duration, read_size
 from txndb.errors import ProtocolError, SqlError, StoreError
 from txndb.errors.sqlstate import SqlState
 from txndb.resources.limits import CEILINGS, DRAIN_S, NodeLimits
-from txndb.server.disk.cloud_access import CloudAccess
+from txndb.server.backup_locations.cloud_access import CloudAccess
 from txndb.server.disk.encryption import EncryptedDirectory
 from txndb.sql.session.configuration.settings import Settings
 

@@ -236,11 +236,11 @@ platform.after_fork_in_child(Embedded.abandon_inherited)
 def _require_usable_after_fork(path: Path) -> None:
     """Raise `StoreError` if a fork has left the directory's engine unusable in this process."""
     if choose_engine(path) is DiskEngine.SQLITE:
-        from txndb.storage.sqlite_locks import STORE_LOCKS
+        from txndb.storage.sqlite.locks import STORE_LOCKS
 
         STORE_LOCKS.check_usable(str(path))
     else:
-        from txndb.storage.rocks_threads import THREAD_POOLS
+        from txndb.storage.rocks.threads import THREAD_POOLS
 
         THREAD_POOLS.check_usable(str(path))
 

@@ -26,11 +26,11 @@ from txndb.errors import CorruptionError, InternalError, StoreError
 from txndb.memory.budget import MemoryBudget, MemoryPlan, Scratch
 from txndb.resources.limits import NodeLimits
 from txndb.resources.pool import InlinePool, Pool
-from txndb.server.disk.cloud_access import CloudAccess
+from txndb.server.backup_locations.cloud_access import CloudAccess
+from txndb.server.backup_locations.locations import open_location
 from txndb.server.disk.datadir import DataDir
 from txndb.server.disk.engines import DiskEngine
 from txndb.server.disk.io import InlineIo, ThreadIo
-from txndb.server.disk.locations import open_location
 from txndb.server.disk.memory import MemoryDisk
 from txndb.server.disk.scratch import ScratchSpace
 from txndb.server.duck_worker import LIBRARIES, DuckWorker
@@ -161,10 +161,10 @@ class RealEnvironment:
         path = str(self._data.engine_path)
         cache_bytes = self.memory.block_cache_bytes
         if self._data.engine is DiskEngine.SQLITE:
-            from txndb.storage.sqlite import SqliteEngine
+            from txndb.storage.sqlite.engine import SqliteEngine
 
             return VersionedEngine(SqliteEngine(path, self.fatal, cache_bytes))
-        from txndb.storage.rocks import RocksEngine
+        from txndb.storage.rocks.engine import RocksEngine
 
         return VersionedEngine(RocksEngine(path, self.fatal, cache_bytes, open_files=self._data_files))
 

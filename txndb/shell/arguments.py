@@ -7,7 +7,7 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from txndb.shell.statements import VARIABLE, pieces
+from txndb.text.statements import VARIABLE, pieces
 
 _QUOTED: Final = r"""'(?:[^'\\]|\\.|'')*'|"(?:[^"]|"")*\""""
 _WORD: Final = re.compile(rf"""(?:{_QUOTED}|[^\s'"])+|(['"])""")

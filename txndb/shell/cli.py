@@ -17,7 +17,7 @@ _COMMANDS: Final[Commands] = {
     "demo": SERVER["demo"],
     "sql": ("txndb.shell.main", "command", "Open the SQL shell."),
     "backup": ("txndb.shell.backup", "command", "Take, list, verify and restore backups."),
-    "migrate": ("txndb.shell.migrate.cli", "command", "Move a live database from or to PostgreSQL."),
+    "migrate": ("txndb.migrate.cli", "command", "Move a live database from or to PostgreSQL."),
     "node": ("txndb.shell.nodes", "command", "List, drain and remove the nodes of a cluster."),
     "cert": ("txndb.tls.cli", "command", "Make certificates for nodes and clients."),
     "bench": SERVER["bench"],

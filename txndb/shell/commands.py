@@ -26,7 +26,7 @@ from txndb.shell.output import PrintOptions, format_error
 from txndb.shell.passwords import change_password, log_in
 from txndb.shell.runner import Failed, Quit, Runner, explain
 from txndb.shell.sql_help import help_on
-from txndb.shell.statements import split_command
+from txndb.text.statements import split_command
 
 _DBNAME: Final = re.compile(r"dbname=(?:'((?:[^'\\]|\\.)*)'|(\S+))")
 _ENDS_AT_NEXT_COMMAND: Final = re.compile(r"\\(?:p|print|r|reset)\b")

@@ -17,8 +17,8 @@ from txndb.shell.names import Names, Table
 from txndb.shell.output import PrintOptions
 from txndb.shell.runner import Runner
 from txndb.shell.sql_help import statement_names
-from txndb.shell.statements import cut, pieces, split_command
 from txndb.text.lexical import IN_WORD, QUOTED_IDENTIFIER, QUOTED_OR_COMMENT, find_pieces
+from txndb.text.statements import cut, pieces, split_command
 
 _STATEMENTS: Final = """ALTER ANALYZE BACKUP BEGIN CALL CANCEL COMMENT COMMIT COPY CREATE DELETE DROP EXPLAIN INSERT
 LISTEN MERGE NOTIFY PAUSE RESET RESTORE RESUME ROLLBACK SAVEPOINT SELECT SET SHOW TRUNCATE UPDATE VACUUM VALUES WITH"""

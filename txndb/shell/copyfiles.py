@@ -17,7 +17,7 @@ from rich.progress import DownloadColumn, Progress
 from txndb.shell.arguments import CommandError, unquoted
 from txndb.shell.copydata import file_data
 from txndb.shell.runner import Runner
-from txndb.shell.statements import pieces
+from txndb.text.statements import pieces
 
 _FILE: Final = re.compile(r"""\s*('(?:[^']|'')+'|"[^"]+"|[^\s'(]+)(.*)""", re.DOTALL)
 

@@ -17,8 +17,8 @@ from pygments.lexers.sql import PostgresLexer
 
 from txndb.shell.completion import SqlCompleter
 from txndb.shell.runner import Failed, Quit, Runner
-from txndb.shell.statements import bare_command, cut, is_blank, split_command
 from txndb.text.lexical import without_comments
+from txndb.text.statements import bare_command, cut, is_blank, split_command
 
 _MARKS: Final = {"I": "", "T": "*", "E": "!"}
 _SECRET: Final = re.compile(

@@ -24,8 +24,8 @@ from txndb.shell.delimiters import DataSample
 from txndb.shell.display import Display
 from txndb.shell.output import format_error
 from txndb.shell.script import NotTextError, Script, copy_lines, decoded
-from txndb.shell.statements import bare_command, copies_in, copies_out, is_blank, spans, split_command
 from txndb.text.lexical import code_start
+from txndb.text.statements import bare_command, copies_in, copies_out, is_blank, spans, split_command
 
 _INCLUDES_MAX: Final = 16
 _CHANGES_NAMES: Final = ("CREATE", "DROP", "ALTER", "SET", "RESET")

@@ -32,10 +32,11 @@ from txndb.sql.copy import input_queue
 from txndb.sql.ddl.index_data import backfill, garbage
 from txndb.sql.executor.constraints import child_search, foreign_keys, pending_checks
 from txndb.sql.executor.modify import modify_table
+from txndb.sql.job_types import concurrent_index
 from txndb.sql.replication import epochs, slots, sorting
 from txndb.sql.session.advisory import table as advisory
-from txndb.sql.workers import concurrent_index
-from txndb.storage import changes, extents, recent_changes, version_files
+from txndb.storage import changes, recent_changes, version_files
+from txndb.storage import extent_map as extents
 from txndb.txn.buffer import sorted_run, sorter, spilled, write_buffer
 from txndb.txn.commit import committer, write_set
 from txndb.txn.locks import escalation, locking

@@ -22,6 +22,9 @@ from txndb.errors import TxndbError, ignoring_expected_errors, log_if_internal
 from txndb.sql import cron_scheduler
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.store import CRON_INSTALLATIONS, SCHEDULES, id_in_key
+from txndb.sql.job_types import backup_job, concurrent_index, restore_job, scheduled_jobs
+from txndb.sql.job_types.job_runner import LocationDetails, attending, run_claimed
+from txndb.sql.job_types.subscriptions import worker
 from txndb.sql.jobs.claims import Claim, ClaimLostError
 from txndb.sql.jobs.cron_runs import CHANNEL
 from txndb.sql.jobs.records import (
@@ -37,9 +40,6 @@ from txndb.sql.session.notifications import NO_DATABASE, Notification
 from txndb.sql.session.session import Session
 from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.startup import open_job_session, open_maintenance_session
-from txndb.sql.workers import backup_job, concurrent_index, restore_job, scheduled_jobs
-from txndb.sql.workers.job_runner import LocationDetails, attending, run_claimed
-from txndb.sql.workers.subscriptions import worker
 
 UNREACHABLE_US: Final = 3600 * 1_000_000
 """How long an abandoned backup or restore job waits for a node that can read its backup location. Any node may then

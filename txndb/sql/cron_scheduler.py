@@ -20,17 +20,9 @@ from typing import Final
 from txndb.encoding.keys import prefix_end
 from txndb.errors import TxndbError, best_effort, ignoring_expected_errors, log_if_internal
 from txndb.sql.catalog.store import CRON_INSTALLATIONS, descriptor_key, id_in_key
-from txndb.sql.jobs.claims import Claim, ClaimLostError
-from txndb.sql.jobs.cron_backlog import Backlog
-from txndb.sql.jobs.cron_runs import CHANNEL, CronRun, RunFence, read_running
-from txndb.sql.jobs.records import id_key
-from txndb.sql.session.notifications import Notification
-from txndb.sql.session.session import Session
-from txndb.sql.session.shared.services import SqlServices
-from txndb.sql.startup import open_maintenance_session, open_session
-from txndb.sql.workers import cron_job
-from txndb.sql.workers.cron_catch_up import CatchUp
-from txndb.sql.workers.cron_tables import (
+from txndb.sql.job_types import cron_job
+from txndb.sql.job_types.cron_catch_up import CatchUp
+from txndb.sql.job_types.cron_tables import (
     APPLICATION_NAME,
     INTERRUPTED,
     PRUNED_EVERY_RUNS,
@@ -41,7 +33,15 @@ from txndb.sql.workers.cron_tables import (
     Outcome,
     with_tables,
 )
-from txndb.sql.workers.job_runner import RECORDING_S
+from txndb.sql.job_types.job_runner import RECORDING_S
+from txndb.sql.jobs.claims import Claim, ClaimLostError
+from txndb.sql.jobs.cron_backlog import Backlog
+from txndb.sql.jobs.cron_runs import CHANNEL, CronRun, RunFence, read_running
+from txndb.sql.jobs.records import id_key
+from txndb.sql.session.notifications import Notification
+from txndb.sql.session.session import Session
+from txndb.sql.session.shared.services import SqlServices
+from txndb.sql.startup import open_maintenance_session, open_session
 from txndb.txn.api import Txn
 from txndb.txn.run import run as run_transaction
 

@@ -1,7 +1,7 @@
 """The in-memory engine: a `SortedDict`, for embedded databases without a path, the simulator and tests.
 
-It behaves like `txndb.storage.rocks`, and passes the same conformance tests. In particular, an iterator does not see
-writes made after it was opened. To ensure that, a write first makes each open iterator copy the rest of its span.
+It behaves like `txndb.storage.rocks.engine`, and passes the same conformance tests. In particular, an iterator does not
+see writes made after it was opened. To ensure that, a write first makes each open iterator copy the rest of its span.
 This is rare, because scans do not await.
 
 The data is lost when the process exits. `sync` has nothing to do.

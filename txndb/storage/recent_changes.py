@@ -1,6 +1,6 @@
 """Remembers which row versions were written lately, so that streams and backups need no scan to find them (rule X5).
 
-Each extent (`txndb.storage.extents`) has its own list. Only the versions' keys are kept, and only in memory.
+Each extent (`txndb.storage.extent_map`) has its own list. Only the versions' keys are kept, and only in memory.
 
 Invariant: every version in the extent whose timestamp is above the list's `floor_ts` is listed.
 """

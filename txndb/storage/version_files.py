@@ -15,9 +15,10 @@ import msgspec
 
 from txndb.encoding.keys import LIVE, may_have_transient_version
 from txndb.primitives.ids import TIMESTAMP_MAX
-from txndb.storage import extents, mvcc
+from txndb.storage import extent_map as extents
+from txndb.storage import mvcc
 from txndb.storage.engine import Pair, SortedFile
-from txndb.storage.extents import Summary, jittered, start_of_versions
+from txndb.storage.extent_map import Summary, jittered, start_of_versions
 from txndb.storage.versioned import IN_HISTORY, LIVE_VALUE_BYTES_MAX, IngestedVersions, timestamp_of
 
 FILE_BYTES_MIN = 16 * 1024 * 1024

@@ -33,7 +33,7 @@ from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.storage.deletions import RecentDeletions
 from txndb.storage.dispatcher import WriteDispatcher
 from txndb.storage.engine import DELETE, DELETE_RANGE, PUT, Cursor, Engine, Op, Pair, SortedFile, WriteBatch
-from txndb.storage.extents import ExtentMap, Summary
+from txndb.storage.extent_map import ExtentMap, Summary
 
 LIVE_VALUE_BYTES_MAX: Final = 2048
 """Up to this size, moving a value costs less than the iterator that reads and writes would need to find it.

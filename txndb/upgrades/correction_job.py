@@ -41,6 +41,7 @@ from txndb.sql.ddl.relations.constraints import test_check
 from txndb.sql.ddl.relations.exclusions import test_exclusions
 from txndb.sql.ddl.relations.indexes import rebuild_indexes
 from txndb.sql.executor.routine_runtime import routines_of
+from txndb.sql.job_types.job_runner import new_record, store_job
 from txndb.sql.jobs.claims import Claim
 from txndb.sql.jobs.records import JobOwner, JobType, Status, read_jobs
 from txndb.sql.parse import ast
@@ -49,7 +50,6 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.startup import open_maintenance_session
 from txndb.sql.types.corrections import ALL_CORRECTIONS
-from txndb.sql.workers.job_runner import new_record, store_job
 from txndb.txn.api import Txn
 from txndb.txn.run import run
 from txndb.upgrades.outdated import Kind, Outdated, Survey, define_again, holders_in, index_columns

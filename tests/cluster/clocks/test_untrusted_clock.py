@@ -126,7 +126,7 @@ def test_t2_bootstrap_is_retried_when_the_clock_is_trusted_again(
             world.loop.call_later(1.0, host.clock.lose_bound, 0)
         return bootstrap_rows(*arguments)
 
-    monkeypatch.setattr("txndb.cluster.sqlnode.bootstrap_rows", rows)
+    monkeypatch.setattr("txndb.cluster.sql.layer.bootstrap_rows", rows)
     host.start()
     world.wait(5.0)
     assert host.ready and len(attempts) > 1

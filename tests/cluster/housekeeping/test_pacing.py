@@ -14,8 +14,9 @@ from txndb.cluster.housekeeping import garbage
 from txndb.cluster.housekeeping.split_queue import SplitQueue
 from txndb.encoding.keys import TABLES
 from txndb.resources.pacer import Pacer
-from txndb.storage import extent_garbage, extent_sizes
-from txndb.storage.extents import ExtentMap
+from txndb.storage.extent_map import ExtentMap
+from txndb.storage.extents import garbage as extent_garbage
+from txndb.storage.extents import sizes as extent_sizes
 from txndb.storage.versioned import VersionedEngine
 
 RANGES = 6

@@ -11,7 +11,8 @@ from txndb.encoding.keys import DATA, KEY_MAX, META, META_END, TABLES
 from txndb.errors import OutcomeUnknownError, SqlError
 from txndb.primitives.ids import RangeId
 from txndb.sim.machine.process import NodeCore
-from txndb.storage import extent_sizes, extents
+from txndb.storage import extent_map as extents
+from txndb.storage.extents import sizes as extent_sizes
 from txndb.txn.routing import encode_descriptor, meta_key
 
 

@@ -7,7 +7,7 @@ import pytest
 from tests.support.cluster.lease_world import LEASE_US, LeaseWorld
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.housekeeping import split_queue
-from txndb.cluster.sqlnode import SqlNode
+from txndb.cluster.sql.layer import SqlNode
 from txndb.encoding.keys import KEY_MAX, KEY_MIN, TABLES
 
 SEPARATE = [(KEY_MIN, TABLES), (TABLES, KEY_MAX)]

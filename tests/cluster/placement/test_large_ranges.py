@@ -45,7 +45,7 @@ def test_merges_keep_to_the_size_of_small_ranges(monkeypatch):
 @pytest.fixture
 def divided(monkeypatch):
     """Return a cluster whose table has one range, of the size of several pieces."""
-    monkeypatch.setattr("txndb.storage.extents.EXTENT_BYTES", 500)
+    monkeypatch.setattr("txndb.storage.extent_map.EXTENT_BYTES", 500)
     monkeypatch.setattr("txndb.ranges.leaseholder.dispatch.RANGE_BYTES_SPLIT", 25 * ROWS)
     world = PlaceWorld()
     world.wait(2)

@@ -12,8 +12,8 @@ from tests.support.breadth import only_in_gate
 from tests.support.migrations import LEFTOVERS, migrate, on_newest_postgres, sql
 from tests.support.postgres.server import OLDEST_PEER_VERSION, REFERENCE_VERSION
 from tests.support.waiting import wait_until
-from txndb.shell.migrate import changed_rows
-from txndb.shell.migrate.live_comparison import _LiveComparison
+from txndb.migrate import changed_rows
+from txndb.migrate.live_comparison import _LiveComparison
 
 pytestmark = pytest.mark.process
 

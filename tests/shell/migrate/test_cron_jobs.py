@@ -5,8 +5,8 @@ from contextlib import closing
 import pytest
 
 from tests.support.migrations import migrate, on_newest_postgres, sql
-from txndb.shell.migrate.database import Database
-from txndb.shell.migrate.older_targets import adapted
+from txndb.migrate.database import Database
+from txndb.migrate.older_targets import adapted
 from txndb.tools.localcluster import LocalCluster
 
 pytestmark = pytest.mark.process

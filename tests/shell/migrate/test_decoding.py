@@ -2,8 +2,8 @@
 
 import pytest
 
-from txndb.shell.migrate.decoding import parse_change
-from txndb.shell.migrate.errors import MigrationError
+from txndb.migrate.decoding import parse_change
+from txndb.migrate.errors import MigrationError
 
 
 @pytest.mark.parametrize(

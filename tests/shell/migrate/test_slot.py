@@ -8,9 +8,9 @@ from psycopg2.extras import LogicalReplicationConnection
 
 from tests.support.migrations import sql
 from txndb.errors.sqlstate import SqlState
-from txndb.shell.migrate import slot
-from txndb.shell.migrate.database import Database
-from txndb.shell.migrate.errors import StatementError
+from txndb.migrate import slot
+from txndb.migrate.database import Database
+from txndb.migrate.errors import StatementError
 
 pytestmark = pytest.mark.process
 

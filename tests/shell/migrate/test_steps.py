@@ -13,12 +13,12 @@ from psycopg.conninfo import conninfo_to_dict
 from tests.support.migrations import LEFTOVERS, migrate, sql
 from tests.support.postgres.server import OLDEST_PEER_VERSION, REFERENCE_VERSION, postgres_program
 from tests.support.waiting import wait_until
-from txndb.shell.migrate import cutover
-from txndb.shell.migrate.address import connection_string, parse_url, parse_url_for_peer
-from txndb.shell.migrate.cli import INTERRUPTED_EXIT_CODE, command
-from txndb.shell.migrate.compatibility import offer_compatibility
-from txndb.shell.migrate.database import Database
-from txndb.shell.migrate.schema import split_dump
+from txndb.migrate import cutover
+from txndb.migrate.address import connection_string, parse_url, parse_url_for_peer
+from txndb.migrate.cli import INTERRUPTED_EXIT_CODE, command
+from txndb.migrate.compatibility import offer_compatibility
+from txndb.migrate.database import Database
+from txndb.migrate.schema import split_dump
 
 GUIDE = Path(__file__).parents[3] / "docs/guides/moving-from-postgresql.md"
 TABLES = """CREATE TABLE orders (id serial PRIMARY KEY, total numeric, at timestamptz DEFAULT now());

@@ -4,8 +4,8 @@ import pytest
 
 from tests.support.migrations import LEFTOVERS, migrate, on_newest_postgres, require_locale, sql
 from tests.support.waiting import wait_until
-from txndb.shell.migrate.cli import INTERRUPTED_EXIT_CODE
-from txndb.shell.migrate.migration import Migration
+from txndb.migrate.cli import INTERRUPTED_EXIT_CODE
+from txndb.migrate.migration import Migration
 
 pytestmark = pytest.mark.process
 

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from tests.support.sql.harness import Database, error_of, rows, run_async
-from txndb.shell.migrate.schema import split_dump
+from txndb.migrate.schema import split_dump
 from txndb.sql.ddl.acl import memberships
 
 DUMP = Path(__file__).with_name("release_0_22.sql").read_text("utf-8")

@@ -12,11 +12,11 @@ import pytest
 
 from tests.support.fuzz.budget import seeds
 from txndb.client.placeholders import call_of, convert
-from txndb.shell.statements import copies_in, copies_out, spans
 from txndb.sql.parse import normalize, scan, tokenize
 from txndb.sql.parse.runs import REPEATS_MAX
 from txndb.sql.session.shared.redaction import UNINTERRUPTED_CHARS_MAX, fingerprint, for_log, whole_for_log
 from txndb.text import lexical
+from txndb.text.statements import copies_in, copies_out, spans
 
 
 def test_character_classes_match_the_expected_characters():

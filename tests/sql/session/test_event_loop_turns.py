@@ -18,8 +18,7 @@ from txndb.errors import SqlError
 from txndb.ranges.reading import ReplicaReader
 from txndb.sql import large_values
 from txndb.sql.functions import extensions, string
-from txndb.sql.types import lettercase, match_time
-from txndb.sql.types.text import patterns, strings
+from txndb.sql.types.text import lettercase, match_time, patterns, strings
 
 TURN_STEPS_MAX = 3_000_000
 SETUP = (

@@ -13,8 +13,8 @@ from txndb.sql.functions import resolve_function
 from txndb.sql.types import find_cast, format_text, lookup_type, parse_text
 from txndb.sql.types.core import INTERVAL, UNKNOWN
 from txndb.sql.types.datetime.interval import fields_typmod
-from txndb.sql.types.regexes import regex_match
 from txndb.sql.types.text.patterns import ilike_matcher, like_matcher
+from txndb.sql.types.text.regexes import regex_match
 
 ALPHABETS = {
     "date": "0123456789-/. JanBC,MondayT",

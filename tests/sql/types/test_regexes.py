@@ -13,8 +13,7 @@ from tests.support.timing import fewer_steps_than
 from txndb.errors import SqlError
 from txndb.sql import large_values
 from txndb.sql.large_values import PAUSING, UNPAUSED, UNPAUSED_STEPS_MAX, Pausing
-from txndb.sql.types import match_time, regexes
-from txndb.sql.types.text import patterns, regexfns
+from txndb.sql.types.text import match_time, patterns, regexes, regexfns
 
 STEPS_MAX = 6_000_000
 LONG = "a" * 20_000

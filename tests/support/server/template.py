@@ -20,7 +20,7 @@ MODULES = (
     "txndb.server.http",
     "txndb.server.pg.listener",
     "txndb.console.console",
-    "txndb.storage.rocks",
+    "txndb.storage.rocks.engine",
     "txndb.server.cancel_requests",
     "txndb.cluster.members.old_clusters",
     "grpc_health.v1.health",

@@ -43,7 +43,7 @@ from txndb.sql.types import (
     parse_text,
 )
 from txndb.sql.types.core import UNKNOWN
-from txndb.sql.types.match_time import WORKER
+from txndb.sql.types.text.match_time import WORKER
 from txndb.sql.types.zones import zone_by_name
 
 NOW_US = 757_382_400_000_000

@@ -20,11 +20,11 @@ def open_engine(
     name: str, path: Path, on_read_failure: Callable[[BaseException], None] = lambda error: None
 ) -> Engine:
     if name == "rocks":
-        from txndb.storage.rocks import RocksEngine
+        from txndb.storage.rocks.engine import RocksEngine
 
         return RocksEngine(str(path), on_read_failure)
     if name == "sqlite":
-        from txndb.storage.sqlite import SqliteEngine
+        from txndb.storage.sqlite.engine import SqliteEngine
 
         return SqliteEngine(str(path), on_read_failure)
     from txndb.storage.memory import MemoryEngine

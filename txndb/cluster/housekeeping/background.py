@@ -337,7 +337,7 @@ class BackgroundTasks:
             leaders = (replica for replica in replicas if replica.leaseholder is not None)
             if (
                 not any(self._targets(replica, available) for replica in leaders)
-                and not node.handovers.are_pending
+                and not node.has_pending_handovers()
             ):
                 return
             await asyncio.sleep(TICK_S)

@@ -6,7 +6,7 @@ from typing import Final
 
 from txndb.cluster.role import NodeRole
 from txndb.memory.budget import MemoryKind
-from txndb.storage import extents
+from txndb.storage import extent_map as extents
 from txndb.storage.engine import WriteBatch
 
 MEMORY_DIVISOR: Final = 32

@@ -45,9 +45,9 @@ from txndb.sql.backup.protected_timestamps import (
 )
 from txndb.sql.catalog.store import HOLDS
 from txndb.sql.ddl.index_data.garbage import RETIRED_BYTES_MIN, RetiredSpan, read_retired
-from txndb.storage import extent_garbage
 from txndb.storage.engine import Reader
-from txndb.storage.extent_garbage import Garbage
+from txndb.storage.extents import garbage as extent_garbage
+from txndb.storage.extents.garbage import Garbage
 
 PAUSE_S: Final = 0.05
 """The pause after a full batch."""

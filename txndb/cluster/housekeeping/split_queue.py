@@ -4,7 +4,7 @@ A range's *size* is the total length of its keys and values, as a Raft snapshot 
 The decision to split uses its *weight*: the size with old row versions discounted. A split makes batches smaller and
 commits span more ranges, and a small table should not incur that cost just because it is updated often.
 
-A range's size is the sum of its extents (`txndb.storage.extents`), and it splits where one of them begins. Only the
+A range's size is the sum of its extents (`txndb.storage.extent_map`), and it splits where one of them begins. Only the
 extents whose sizes are unknown or too large are scanned, in small steps and one after the other. Followers do that too,
 so that a new leaseholder need not.
 
@@ -33,8 +33,9 @@ from txndb.ranges.replica import Replica
 from txndb.ranges.state import RangeState
 from txndb.resources.limits import RANGE_BYTES_SPLIT
 from txndb.resources.pacer import Pacer
-from txndb.storage import extent_sizes, extents
-from txndb.storage.extents import Extent, Summary
+from txndb.storage import extent_map as extents
+from txndb.storage.extent_map import Extent, Summary
+from txndb.storage.extents import sizes as extent_sizes
 
 URGENT_SHARE: Final = 0.5
 """The share of the node's time for urgent scans. Writing rows costs several times as much as scanning them."""

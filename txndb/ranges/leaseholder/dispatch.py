@@ -24,7 +24,7 @@ from txndb.ranges.leaseholder.replies import Reply
 from txndb.ranges.outputs import Handle
 from txndb.ranges.state import Effect
 from txndb.resources.limits import RANGE_BYTES_SPLIT
-from txndb.storage.extent_sizes import counted_spans, even_cuts
+from txndb.storage.extents.sizes import counted_spans, even_cuts
 
 
 def _on_describe(parts: Parts, request: api.Describe, handle: Handle) -> Reply:

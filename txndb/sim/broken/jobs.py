@@ -9,10 +9,10 @@ from msgspec.structs import replace
 from txndb.primitives.ids import Timestamp
 from txndb.sim.broken.variants import Variant
 from txndb.sql.backup.archive import BackupWriter
+from txndb.sql.job_types.backup_job import BackupPlan
 from txndb.sql.jobs.claims import Claim
 from txndb.sql.jobs.cron_runs import RunFence
 from txndb.sql.jobs.records import JobRecord
-from txndb.sql.workers.backup_job import BackupPlan
 from txndb.txn.api import Txn
 
 _new_writer = BackupWriter.__init__

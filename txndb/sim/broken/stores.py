@@ -14,7 +14,7 @@ from txndb.ranges.state import apply
 from txndb.sim.broken.variants import Variant
 from txndb.storage.deletions import RecentDeletions
 from txndb.storage.engine import DELETE_RANGE, WriteBatch
-from txndb.storage.extents import ExtentMap
+from txndb.storage.extent_map import ExtentMap
 from txndb.storage.versioned import VersionedEngine
 
 _snapshot_batch = SnapshotInstaller._snapshot_batch

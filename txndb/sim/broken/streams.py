@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from txndb.cluster.feed.walsender import WalSender
-from txndb.cluster.sqlnode import SqlNode
+from txndb.cluster.sql.layer import SqlNode
 from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
 from txndb.ranges import api
 from txndb.ranges.leaseholder import Leaseholder, snapshot_reads

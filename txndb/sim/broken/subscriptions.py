@@ -8,12 +8,12 @@ from typing import Final
 from txndb.sim.broken.variants import Variant
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.modify.relation import ResultRelation
+from txndb.sql.job_types.subscriptions.applier import Applier
+from txndb.sql.job_types.subscriptions.target import Target
 from txndb.sql.subscriptions.pgoutput import UNCHANGED
 from txndb.sql.subscriptions.receiver import Receiver, SourceTransaction
 from txndb.sql.subscriptions.state import Checkpoint, Member
 from txndb.sql.types.context import EvalContext
-from txndb.sql.workers.subscriptions.applier import Applier
-from txndb.sql.workers.subscriptions.target import Target
 from txndb.txn.api import Txn
 
 _apply = Applier.apply

@@ -27,6 +27,8 @@ from txndb.sql.backup.request import RestoreRequest
 from txndb.sql.backup.targets import TargetName, TargetNames
 from txndb.sql.catalog.activity import CopyProgress
 from txndb.sql.commands.jobs import require_writable
+from txndb.sql.job_types.backup_job import BackupDetails, start_backup
+from txndb.sql.job_types.restore_job import RestoreDetails, find_covering_backup, start_restore
 from txndb.sql.parse.ast.backups import BackupStatement, RestoreFromHistory
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
 from txndb.sql.session.blocks.block import Block
@@ -36,8 +38,6 @@ from txndb.sql.session.session import Session
 from txndb.sql.types.core import INT8, TIMESTAMPTZ
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.text.strings import quote_literal
-from txndb.sql.workers.backup_job import BackupDetails, start_backup
-from txndb.sql.workers.restore_job import RestoreDetails, find_covering_backup, start_restore
 
 _COLUMNS: Final = (
     *text_columns("name", "kind", "target"),

@@ -25,6 +25,8 @@ from txndb.sql.ddl.relations.indexes import tables_to_reindex
 from txndb.sql.executor.constraints.constraint_queue import run_after_checks
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.routine_runtime import routines_of
+from txndb.sql.job_types import concurrent_index
+from txndb.sql.job_types.job_runner import attending, new_record, owner_of, run_or_follow, store_job
 from txndb.sql.jobs.records import JobType
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
@@ -41,8 +43,6 @@ from txndb.sql.session.running.past_rows import PastRows, historical_query
 from txndb.sql.session.session import Session
 from txndb.sql.session.shared.redaction import whole_for_log
 from txndb.sql.statistics.summary import Changes
-from txndb.sql.workers import concurrent_index
-from txndb.sql.workers.job_runner import attending, new_record, owner_of, run_or_follow, store_job
 
 
 async def run_ddl_statement(

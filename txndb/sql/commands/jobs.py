@@ -10,6 +10,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.descriptors import READ_ALL_STATS_ID
+from txndb.sql.job_types.job_runner import wait_for_job
 from txndb.sql.jobs.records import JobRecord, JobType, Status, read_job, read_jobs, set_status
 from txndb.sql.jobs.tables import JOB_COLUMNS, job_row
 from txndb.sql.parse.ast.jobs import ControlJob, ShowJobs
@@ -19,7 +20,6 @@ from txndb.sql.session.monitoring.audit import audit_line
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.types.core import SqlType
-from txndb.sql.workers.job_runner import wait_for_job
 
 _STATUS_AFTER: Final = {"CANCEL": Status.CANCELED, "PAUSE": Status.PAUSED, "RESUME": Status.RUNNING}
 

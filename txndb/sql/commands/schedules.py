@@ -13,6 +13,8 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.commands.backup import backup_details, describe, open_archive
 from txndb.sql.commands.jobs import require_writable, result_columns
+from txndb.sql.job_types.backup_job import check_encryption, check_same_target, latest_backup, schedule_marker
+from txndb.sql.job_types.job_runner import owner_of
 from txndb.sql.jobs.records import allocate_id
 from txndb.sql.jobs.schedules import (
     ALWAYS,
@@ -31,8 +33,6 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.types.datetime.interval import parse_interval
 from txndb.sql.types.representations import NAME_BYTES_MAX
-from txndb.sql.workers.backup_job import check_encryption, check_same_target, latest_backup, schedule_marker
-from txndb.sql.workers.job_runner import owner_of
 from txndb.txn.api import Txn
 from txndb.txn.run import run
 

@@ -13,6 +13,7 @@ from txndb.resources.limits import STATEMENT_TURN_STEPS
 from txndb.sql.functions.definition import Builtin, Function, Operator, added
 from txndb.sql.functions.string import CONCATENATION
 from txndb.sql.large_values import pause
+from txndb.sql.types import byte_encodings
 from txndb.sql.types.binio import binary_encoder
 from txndb.sql.types.core import BOOL, BYTEA, FLOAT4, FLOAT8, INT2, INT4, INT8, NAME, TEXT, UUID
 from txndb.sql.types.encodings import (
@@ -125,8 +126,8 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     Function("set_byte", (BYTEA, INT4, INT4), BYTEA, _set_byte),
     Function("get_bit", (BYTEA, INT8), INT4, _get_bit),
     Function("set_bit", (BYTEA, INT8, INT4), BYTEA, _set_bit),
-    Function("encode", (BYTEA, TEXT), TEXT, strings.encode),
-    Function("decode", (TEXT, TEXT), BYTEA, strings.decode),
+    Function("encode", (BYTEA, TEXT), TEXT, byte_encodings.encode),
+    Function("decode", (TEXT, TEXT), BYTEA, byte_encodings.decode),
     Function("convert", (BYTEA, NAME, NAME), BYTEA, _convert),
     Function("convert_from", (BYTEA, NAME), TEXT, convert_from),
     Function("convert_to", (TEXT, NAME), BYTEA, _convert_to),

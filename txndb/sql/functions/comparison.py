@@ -48,12 +48,12 @@ from txndb.sql.types.core import (
     SqlType,
     type_by_oid,
 )
-from txndb.sql.types.lettercase import lower
 from txndb.sql.types.nested.records import check_similar
 from txndb.sql.types.numeric import decimals
 from txndb.sql.types.ordering import record_key, sort_key
 from txndb.sql.types.representations import strip_blanks
 from txndb.sql.types.safeguards import NEVER_COMPARED
+from txndb.sql.types.text.lettercase import lower
 
 Test = Callable[[Datum, Datum], bool]
 

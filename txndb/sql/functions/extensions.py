@@ -31,11 +31,10 @@ from txndb.sql.functions.bytea import digest
 from txndb.sql.functions.definition import Builtin, Function, Implementation, Operator, SetFunction
 from txndb.sql.functions.string import as_rows
 from txndb.sql.large_values import PART_BYTES, Progress, check_length, pause
-from txndb.sql.types import regexes
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, BYTEA, CITEXT, INT4, TEXT, TEXT_ARRAY
-from txndb.sql.types.lettercase import lower, upper
-from txndb.sql.types.text import patterns, regexfns, strings
+from txndb.sql.types.text import patterns, regexes, regexfns, strings
+from txndb.sql.types.text.lettercase import lower, upper
 
 _HASHES: Final = ("md5", "sha1", "sha224", "sha256", "sha384", "sha512")
 _COMPARISONS_AT_ONCE: Final = 1024 * 1024

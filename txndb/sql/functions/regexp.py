@@ -6,8 +6,8 @@ from typing import Final
 
 from txndb.sql.functions.definition import Builtin, Function, SetFunction
 from txndb.sql.functions.string import as_rows, match_operators
-from txndb.sql.types import regexes
 from txndb.sql.types.core import BOOL, INT4, TEXT, TEXT_ARRAY
+from txndb.sql.types.text import regexes
 from txndb.sql.types.text import regexfns as fns
 
 _MATCH: Final = (TEXT, TEXT)

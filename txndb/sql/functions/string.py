@@ -23,7 +23,7 @@ from txndb.sql.functions.definition import (
     with_types,
 )
 from txndb.sql.large_values import CACHED_LENGTH_MAX, PIECE_LENGTH, joined, paced, pause
-from txndb.sql.types import icu, lettercase
+from txndb.sql.types import icu
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
     ANY,
@@ -37,7 +37,7 @@ from txndb.sql.types.core import (
     TEXT,
     TEXT_ARRAY,
 )
-from txndb.sql.types.text import identifiers, patterns, strings
+from txndb.sql.types.text import identifiers, lettercase, patterns, strings
 from txndb.sql.types.textio import text_formatter
 from txndb.text import regex
 

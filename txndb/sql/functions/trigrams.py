@@ -13,7 +13,7 @@ from txndb.sql.functions.definition import Builtin, Function, Operator, added, s
 from txndb.sql.large_values import CHUNK_PARTS, PART_BYTES, Progress, check_length, paced_sort, pause
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, FLOAT4, TEXT, TEXT_ARRAY
-from txndb.sql.types.lettercase import lower
+from txndb.sql.types.text.lettercase import lower
 
 TEXT_CHARACTERS_MAX: Final = 8 * 1024 * 1024
 _WORD: Final = re.compile(r"[^\W_]+")

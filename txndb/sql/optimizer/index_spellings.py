@@ -4,8 +4,8 @@ The rest of the planner compares expressions as they are bound. So where a filte
 index's expression (`plan.canonical`), the filter's spelling takes the place of that expression. If the two are equal
 only for some values of late constants, as `state = $1` and `state = 'open'` are, a custom plan decides.
 
-Where the filters are narrower than a part of the predicate, that part becomes `part OR filters`. This means the same for
-the plan's values, and visibly follows from the filters, which must still be checked.
+Where the filters are narrower than a part of the predicate, that part becomes `part OR filters`. This means the same
+for the plan's values, and visibly follows from the filters, which must still be checked.
 """
 
 from __future__ import annotations
@@ -98,7 +98,7 @@ def _widened(predicate: Expr, filters: Sequence[Expr], context: PlanContext | No
             continue
         column_ids = columns_of(part).keys()
         conditions = [
-            one for one in filters if not (column_ids.isdisjoint(columns_of(one)) or is_volatile(one))
+            term for term in filters if not (column_ids.isdisjoint(columns_of(term)) or is_volatile(term))
         ]
         if not conditions or not _compare(_implies, all_of(conditions), part, context, may_hold=may_imply):
             return predicate

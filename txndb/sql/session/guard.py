@@ -36,7 +36,7 @@ from txndb.sql.session.configuration.timeouts import Bound, Timeouts
 from txndb.sql.session.planning.source import AdmittedPlan, Source
 from txndb.sql.session.statement_kinds import PLANNED, TRANSACTION_CONTROL
 from txndb.sql.session.transactions import Transactions
-from txndb.sql.types.match_time import WORKER
+from txndb.sql.types.text.match_time import WORKER
 
 T = TypeVar("T")
 CANCEL_AGAIN_S: Final = 0.05

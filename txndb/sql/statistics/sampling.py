@@ -23,7 +23,7 @@ from txndb.sql.executor.scans.scan_spec import make_program
 from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.executor.writes.writer import in_turns, read_index_values
 from txndb.sql.statistics.sizes import Layout
-from txndb.storage.extent_sizes import CountedSpan
+from txndb.storage.extents.sizes import CountedSpan
 from txndb.txn.api import Lock, ReadView
 
 SAMPLE_BYTES_MAX: Final = 32 * 1024 * 1024

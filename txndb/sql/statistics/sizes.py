@@ -18,7 +18,7 @@ from txndb.sql.executor.table import TableCodec
 from txndb.sql.functions import resolve_aggregate
 from txndb.sql.plan.expr import Aggregate
 from txndb.sql.types.core import INT8
-from txndb.storage.extent_sizes import CountedSpan
+from txndb.storage.extents.sizes import CountedSpan
 from txndb.txn.api import KeyValue, ReadView, Span
 
 FIRST_ENTRIES: Final = 256

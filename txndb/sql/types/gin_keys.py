@@ -27,10 +27,10 @@ from txndb.encoding.keys import encode_decimal, encode_key, encode_str
 from txndb.primitives.datum import Datum
 from txndb.sql.types.core import SqlType, type_by_oid
 from txndb.sql.types.json.text import load
-from txndb.sql.types.lettercase import lower
 from txndb.sql.types.ltree import fixed_prefix, labels_of
 from txndb.sql.types.ordering import elements, key_form
 from txndb.sql.types.search import matching, queries, vectors
+from txndb.sql.types.text.lettercase import lower
 
 Terms = list[bytes]
 _LITERAL: Final = re.compile(r"(?>[^%_\\\u0130\u0307]++|\\.)++", re.DOTALL)

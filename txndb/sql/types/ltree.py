@@ -14,8 +14,8 @@ from typing import Final, NamedTuple
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import paced, pause, text_cache
-from txndb.sql.types.lettercase import lower
 from txndb.sql.types.representations import Representation, ValueKind, bad_binary, decode_text
+from txndb.sql.types.text.lettercase import lower
 from txndb.text.deferred_pattern import DeferredPattern
 
 LEVELS_MAX: Final = 65535

@@ -24,12 +24,12 @@ from txndb.sql.types.datetime import parse as dateparse
 from txndb.sql.types.datetime.interval import Interval
 from txndb.sql.types.json import pathtext as jsonpath
 from txndb.sql.types.json import text as jsontext
-from txndb.sql.types.lettercase import lower
 from txndb.sql.types.numeric import decimals, money, notation
 from txndb.sql.types.numeric.decimals import DIGITS_BEFORE_POINT_MAX, INFINITY, NAN, SCALE_MAX, from_digits
 from txndb.sql.types.numeric.floats import format_float, format_float4, to_single, toward_exact
 from txndb.sql.types.search import queries, vectors
 from txndb.sql.types.spellings import with_rare_spellings
+from txndb.sql.types.text.lettercase import lower
 from txndb.sql.types.whitespace import as_keyword
 from txndb.text.deferred_pattern import DeferredPattern
 

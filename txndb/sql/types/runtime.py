@@ -11,10 +11,10 @@ from decimal import Decimal
 from types import MappingProxyType
 from typing import Any, Final
 
-from txndb.sql.types import arithmetic, casts, regexes
+from txndb.sql.types import arithmetic, casts
 from txndb.sql.types.datetime import calendar, interval
 from txndb.sql.types.numeric import decimals
-from txndb.sql.types.text import patterns, strings
+from txndb.sql.types.text import patterns, regexes, strings
 
 RUNTIME: Final[Mapping[str, Any]] = MappingProxyType(
     {

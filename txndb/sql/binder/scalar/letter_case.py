@@ -25,7 +25,6 @@ from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import recorded
 from txndb.sql.functions.definition import Function, SetFunction
 from txndb.sql.plan.expr import Const, Expr
-from txndb.sql.types import lettercase, regexes
 from txndb.sql.types.collations import (
     ASCII_COLLATIONS,
     DEFAULT,
@@ -35,7 +34,7 @@ from txndb.sql.types.collations import (
     is_system_locale,
 )
 from txndb.sql.types.core import BPCHAR, NAME, TEXT
-from txndb.sql.types.text import patterns
+from txndb.sql.types.text import lettercase, patterns, regexes
 
 _ILIKE: Final = {"~~*": patterns.like, "!~~*": patterns.not_like}
 _REGEX_OPERATORS: Final = ("~", "!~", "~*", "!~*")

@@ -8,12 +8,12 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import ColumnDesc, SequenceDesc, SubscriptionDesc, TableDesc
 from txndb.sql.catalog.inheritance import visible_columns
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.job_types.subscriptions.tables import schema_name_of
 from txndb.sql.session.session import Session
 from txndb.sql.subscriptions.publisher import Publisher, quote_name
 from txndb.sql.subscriptions.state import JobState
 from txndb.sql.types.core import INT2, INT4, INT8
 from txndb.sql.types.text.strings import quote_literal
-from txndb.sql.workers.subscriptions.tables import schema_name_of
 
 
 def _next_value(sequence: SequenceDesc, last_value: int, is_called: bool) -> int:

@@ -29,6 +29,15 @@ from txndb.sql.commands.subscriptions.options import (
 from txndb.sql.commands.subscriptions.sequences import refresh_sequences, warn_about_sequences
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.objects.subscriptions import check_subscription_name_free, find_subscription
+from txndb.sql.job_types.subscriptions.definition import (
+    check_unchanged,
+    connected,
+    other_system,
+    remove,
+    run_ddl_step,
+    set_members,
+    store,
+)
 from txndb.sql.parse.ast.replication import (
     AlterSubscription,
     CreateSubscription,
@@ -44,15 +53,6 @@ from txndb.sql.subscriptions.conninfo import Conninfo
 from txndb.sql.subscriptions.publisher import Publisher
 from txndb.sql.subscriptions.state import JobState, Progress, Secrets
 from txndb.sql.types.lsn import format_lsn
-from txndb.sql.workers.subscriptions.definition import (
-    check_unchanged,
-    connected,
-    other_system,
-    remove,
-    run_ddl_step,
-    set_members,
-    store,
-)
 
 SUBSCRIPTIONS_MAX: Final = 100
 _DETACH_HINT: Final = "To leave the slot alone, disable the subscription, and then SET (slot_name = NONE)."

@@ -48,7 +48,7 @@ from txndb.sql.statistics.sizes import RangeSize
 from txndb.sql.statistics.store import read_log
 from txndb.sql.subscriptions.connection import Connection
 from txndb.sql.subscriptions.conninfo import Conninfo
-from txndb.sql.types.match_time import Worker
+from txndb.sql.types.text.match_time import Worker
 from txndb.txn.api import KV, ProgramCompiler
 from txndb.txn.tracing import Span
 

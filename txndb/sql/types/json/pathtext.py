@@ -14,9 +14,9 @@ from typing import Any, Final, NoReturn
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import PART_BYTES, Progress, check_length, pause, substituted, text_cache
-from txndb.sql.types import regexes
 from txndb.sql.types.json.text import dump
 from txndb.sql.types.numeric import decimals, notation
+from txndb.sql.types.text import regexes
 from txndb.text.deferred_pattern import DeferredPattern
 
 Node = tuple[Any, ...]

@@ -6,9 +6,9 @@ from functools import cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from txndb.sql.types.lettercase import lower
 from txndb.sql.types.search.accents import remove_accents
 from txndb.sql.types.search.stemmers import revised_stem, stem
+from txndb.sql.types.text.lettercase import lower
 
 LANGUAGES: Final = (
     *("arabic", "armenian", "basque", "catalan", "danish", "dutch", "english", "finnish", "french", "german"),

@@ -15,11 +15,11 @@ from typing import Final, Literal, NamedTuple
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import pause, text_cache
-from txndb.sql.types.lettercase import lower
-from txndb.sql.types.match_time import MATCH_S_MAX, all_matches
 from txndb.sql.types.search import queries, vectors
 from txndb.sql.types.search.configurations import Configuration
 from txndb.sql.types.search.queries import Joined, Lexeme, Query
+from txndb.sql.types.text.lettercase import lower
+from txndb.sql.types.text.match_time import MATCH_S_MAX, all_matches
 from txndb.text import regex
 from txndb.text.deferred_pattern import DeferredPattern
 

@@ -14,8 +14,8 @@ from typing import Final
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import PART_BYTES, check_length, check_room, paced, pause, text_cache
-from txndb.sql.types.lettercase import lower
-from txndb.sql.types.match_time import timed
+from txndb.sql.types.text.lettercase import lower
+from txndb.sql.types.text.match_time import timed
 from txndb.text import regex
 
 Matcher = Callable[[str], bool]

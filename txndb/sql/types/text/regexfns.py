@@ -20,7 +20,7 @@ from txndb.sql.large_values import (
     paced,
     text_cache,
 )
-from txndb.sql.types.regexes import Match, find, find_all, similar_to_regex
+from txndb.sql.types.text.regexes import Match, find, find_all, similar_to_regex
 from txndb.sql.types.text.strings import TEXT_CHARACTERS_MAX, join, too_long
 
 _WHOLE: Final = 0

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import base64
-import binascii
 import re
 from itertools import filterfalse
 from operator import methodcaller
@@ -21,12 +19,9 @@ from txndb.sql.large_values import (
     check_room,
     converted,
     counted,
-    joined,
     paced,
     pause,
 )
-from txndb.sql.types.casts import int4_of
-from txndb.sql.types.representations import parse_escaped, parse_hex
 from txndb.text.deferred_pattern import DeferredPattern
 
 TEXT_CHARACTERS_MAX: Final = 64 * 1024 * 1024
@@ -226,57 +221,6 @@ def to_hex8(value: int) -> str:
     return f"{value & 0xFFFFFFFFFFFFFFFF:x}"
 
 
-def encode(data: bytes, form: str) -> str:
-    """Implement `encode(bytea, format)` for the formats hex, base64 (in lines of 76 characters) and escape."""
-    name = form.lower()
-    check_room(2 * len(data))
-    if name == "hex":
-        return data.hex()
-    if name == "base64":
-        text = base64.b64encode(data).decode()
-        return joined("\n", (text[at : at + 76] for at in range(0, len(text), 76)))
-    if name == "escape":
-        return joined("", map(_escaped, data))
-    raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'unrecognized encoding: "{form}"')
-
-
-def _escaped(byte: int) -> str:
-    if byte == 0 or byte > 127:
-        return f"\\{byte:03o}"
-    return "\\\\" if byte == 0x5C else chr(byte)
-
-
-def decode(text: str, form: str) -> bytes:
-    """The inverse of `encode`."""
-    name = form.lower()
-    if name == "hex":
-        return parse_hex(text)
-    if name == "base64":
-        return _decode_base64(text)
-    if name == "escape":
-        return parse_escaped(text)
-    raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'unrecognized encoding: "{form}"')
-
-
-def _base64_symbols(text: str) -> str:
-    body = re.sub(r"[ \t\r\n]", "", text)
-    bad = re.search(r"[^A-Za-z0-9+/=]", body)
-    if bad is not None:
-        raise sql_error(
-            SqlState.INVALID_PARAMETER_VALUE,
-            f'invalid symbol "{bad[0]}" found while decoding base64 sequence',
-        )
-    return body
-
-
-def _decode_base64(text: str) -> bytes:
-    try:
-        return base64.b64decode(converted(_base64_symbols, text), validate=True)
-    except binascii.Error:
-        hint = "Input data is missing padding, is truncated, or is otherwise corrupted."
-        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "invalid base64 end sequence", hint=hint) from None
-
-
 _KEY_WORDS: Final = """
 all analyse analyze and any array as asc asymmetric authorization between bigint binary bit boolean
 both case cast char character check coalesce collate collation column concurrently constraint
@@ -329,7 +273,8 @@ def overlay(value: AnyStr, part: AnyStr, start: int, count: int | None = None) -
     count = len(part) if count is None else count
     if start <= 0:
         raise sql_error(SqlState.SUBSTRING_ERROR, "negative substring length not allowed")
-    int4_of(start + count)
+    if not -(2**31) <= start + count < 2**31:
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "integer out of range")
     if len(value) + len(part) > CACHED_LENGTH_MAX:
         check_room(2 * (len(value) + len(part)) * max(character_bytes(value), character_bytes(part)))
     return value[: start - 1] + part + value[max(start - 1 + count, 0) :]

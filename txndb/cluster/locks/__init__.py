@@ -1,0 +1,1 @@
+"""Carries the messages about locks between leaseholders and gateways."""

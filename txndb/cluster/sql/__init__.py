@@ -1,0 +1,1 @@
+"""A node's SQL layer, and what it exchanges with those of the other nodes."""
