@@ -32,7 +32,7 @@ from psycopg.conninfo import make_conninfo
 from bench.regress_scripts import RECONNECT, SETUP, Statement, read_statements, scheduled_files
 from bench.support.postgres import POSTGRES_ISOLATION, temporary_postgres
 from bench.support.transactions import execute
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.tools.localcluster import LocalCluster
 
 DATABASE = "regression"

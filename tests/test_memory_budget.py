@@ -2,7 +2,7 @@
 
 import pytest
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.memory.budget import MemoryBudget, MemoryKind, Reservation
 from txndb.memory.shortage import Readiness
 from txndb.resources.limits import NodeLimits

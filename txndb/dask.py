@@ -23,7 +23,7 @@ from txndb.client.partitions import (
 )
 from txndb.client.protocol_session import read_arguments
 from txndb.client.target import TargetName
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 
 __all__ = ["read_table", "read_tables"]
 

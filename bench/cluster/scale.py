@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from txndb.cluster.node import Node
 from txndb.cluster.policy import ClusterSettings, Policy
-from txndb.errors import RetryError
+from txndb.exceptions import RetryError
 from txndb.sim.clients import SimConnection
 from txndb.sim.machine.host import Machinery
 from txndb.sim.machine.loop import Incarnation, VirtualLoop

@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from tests.support.backup.cloud import AZURE_KEY, cloud, private_key_text  # noqa: F401
 from tests.support.backup.databases import rows
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.primitives.ids import make_timestamp
 from txndb.resources.limits import NodeLimits
 from txndb.server.backup_locations import buckets

@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.backup.jobs import KEY, outcome
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sql.jobs import schedules
 
 TABLE = "CREATE TABLE t (k int PRIMARY KEY)", "INSERT INTO t VALUES (1), (2), (3), (4)"

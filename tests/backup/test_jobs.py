@@ -13,7 +13,7 @@ from tests.support.backup.jobs import KEY, files, outcome, until
 from tests.support.cluster.disk_space import set_free_space
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 from txndb.encoding.keys import TABLES, prefix_end
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sim.machine.bucket import Bucket
 from txndb.sim.machine.disk import FREE_BYTES

@@ -6,7 +6,7 @@ On simulated nodes, the GC TTL is 3 s and a protected timestamp lasts 6 s.
 import pytest
 
 from tests.support.cluster.lease_world import dispose_worlds, leased
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 
 
 @pytest.fixture

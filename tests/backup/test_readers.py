@@ -13,8 +13,8 @@ from tests.support.breadth import first_seeds_in_gate
 from tests.support.cluster.lease_world import dispose_worlds
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.encoding.keys import TABLES
-from txndb.errors import TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind, Reservation
 from txndb.ranges.descriptor import node_of
 from txndb.resources.scheduler import TENANT

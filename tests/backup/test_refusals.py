@@ -4,8 +4,8 @@ import pytest
 
 from tests.support.backup.jobs import files, outcome, until
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
-from txndb.errors import SqlError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.releases.versions import BINARY_VERSION, PREVIOUS_VERSION
 from txndb.sim.machine.bucket import Bucket
 from txndb.sql.backup.archive import CredentialsError

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from tests.support.breadth import first_seeds_in_gate
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import make_timestamp
 from txndb.sim.machine.bucket import Bucket
 from txndb.sql.backup.archive import (

@@ -20,7 +20,7 @@ import pytest
 import txndb
 from tests.support.sql.dumps import SCRIPT, definitions, restored, rows
 from tests.support.waiting import wait_until
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.resources.limits import NodeLimits
 from txndb.server.backup_locations import bucket_clients, buckets
 from txndb.server.backup_locations.locations import open_location
@@ -195,7 +195,7 @@ def test_refused_repetition_of_an_upload_succeeds_only_if_the_store_has_the_cont
 def test_child_that_was_forked_after_a_request_is_refused_at_once(bucket):
     program = """
 import asyncio, os, signal
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.server.backup_locations.locations import open_location
 
 asyncio.run(open_location("s3://backups").names())

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.backup.jobs import files
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.resources.limits import NodeLimits
 from txndb.sim.machine import process
 from txndb.sim.machine.clocks import EPOCH_US

@@ -13,7 +13,7 @@ import txndb.client as driver
 from tests.support.client.failover import kill, kill_when_hanging, url_of
 from tests.support.pgwire.serving import Serving, serving
 from txndb.client.effects import may_commit
-from txndb.errors import RetryError
+from txndb.exceptions import RetryError
 from txndb.testing.cluster import free_port
 
 

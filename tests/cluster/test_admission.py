@@ -12,7 +12,7 @@ from collections import Counter
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.errors import OverloadedError, TxndbError
+from txndb.exceptions import OverloadedError, TxndbError
 from txndb.sim.overload import slow_processor
 
 READ = "SELECT v FROM t WHERE k = 1"

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.cluster.lease_world import dispose_worlds, leased
-from txndb.errors import LockTimeoutError
+from txndb.exceptions import LockTimeoutError
 from txndb.sql.session.advisory.table import AdvisoryLockTable
 
 LOCK = "SELECT pg_advisory_xact_lock(1)"

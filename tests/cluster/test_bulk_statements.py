@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.sql.ddl.index_data import backfill
 from txndb.sql.ddl.integrity import distinct_rows
 from txndb.sql.ddl.integrity.distinct_rows import DistinctRows

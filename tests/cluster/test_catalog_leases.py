@@ -13,8 +13,14 @@ from tests.support.cluster.clients import NO_YIELD_DELAY
 from tests.support.cluster.lease_world import LEASE_US, LeaseWorld, leased
 from txndb.cluster.catalogleases import NodeLeases
 from txndb.cluster.catalogleases.rows import LeaseRow
-from txndb.errors import InternalError, LockTimeoutError, OutcomeUnknownError, RetryError, UnavailableError
-from txndb.errors.retry_causes import RetryCause
+from txndb.exceptions import (
+    InternalError,
+    LockTimeoutError,
+    OutcomeUnknownError,
+    RetryError,
+    UnavailableError,
+)
+from txndb.exceptions.retry_causes import RetryCause
 from txndb.primitives.ids import Timestamp
 from txndb.resources.limits import CATALOG_LEASE_GIVE_UP_S
 from txndb.sql.catalog.leases import Age

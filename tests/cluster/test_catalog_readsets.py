@@ -18,7 +18,7 @@ from tests.support.cluster.lease_world import LEASE_US, LeaseWorld, leased
 from txndb.cluster.catalogleases.acquirer import Acquisition
 from txndb.cluster.catalogleases.messages import ChangeNotice, decode_message, encode_message
 from txndb.cluster.catalogleases.rows import LeaseRow
-from txndb.errors import RetryError, SqlError
+from txndb.exceptions import RetryError, SqlError
 from txndb.primitives.ids import NodeId, Timestamp
 from txndb.sim.nemesis import both
 from txndb.sql.catalog import store

@@ -7,7 +7,7 @@ from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.housekeeping.background import BackgroundTasks
 from txndb.cluster.sql import layer
 from txndb.encoding.keys import SEQUENCES, prefix_end
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.sql.catalog.store import garbage_span
 from txndb.sql.ddl.index_data import garbage
 from txndb.txn.run import run

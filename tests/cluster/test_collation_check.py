@@ -10,7 +10,7 @@ import pytest
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.sql.other_icu import change_finnish_keys
 from txndb.cluster.collations import CollationMonitor, CollationReport
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sql.catalog import key_versions
 from txndb.sql.collation_check import SAMPLE_WAIT_S, CollationCheck
 

@@ -15,7 +15,7 @@ import pytest
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.policy import ClusterSettings, Policy
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import KeyExistsError, OutcomeUnknownError, UnavailableError
+from txndb.exceptions import KeyExistsError, OutcomeUnknownError, UnavailableError
 from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.ranges import api
 from txndb.txn import recovery

@@ -22,7 +22,7 @@ from tests.support.breadth import first_seeds_in_gate
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 from txndb.cluster.node import Node
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import OutcomeUnknownError, TxndbError
+from txndb.exceptions import OutcomeUnknownError, TxndbError
 from txndb.primitives.ids import AttemptId, NodeId, Timestamp
 from txndb.ranges import api
 from txndb.storage import mvcc

@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from tests.support.cluster.lease_world import leased
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 
 INDEX_NAMES = "SELECT indexname FROM pg_indexes WHERE tablename = 't' AND indexname <> 't_pkey' ORDER BY 1"
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.support.cluster.lease_world import NODES, LeaseWorld, dispose_worlds
-from txndb.errors import RetryError
+from txndb.exceptions import RetryError
 from txndb.sim.clients import SimConnection
 
 CLIENTS, TURNS = 8, 4

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from tests.support.cluster.lease_world import leased
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sql.statistics import refresh
 
 COUNTERS = "SELECT numbackends, xact_commit, xact_rollback FROM pg_stat_database WHERE datname = 'shop'"

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sim.clients import SimConnection
 
 LOCK = "SELECT pg_advisory_xact_lock(1)"

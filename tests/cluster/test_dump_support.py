@@ -9,7 +9,7 @@ import psycopg
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld, leased
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.resources.limits import EXPORTED_SNAPSHOTS_MAX
 from txndb.sql.backup.protected_timestamps import read_protected_timestamps
 from txndb.tools.localcluster import LocalCluster

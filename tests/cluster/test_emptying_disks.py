@@ -9,7 +9,7 @@ from tests.support.cluster.disk_space import set_free_space
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.policy import ClusterSettings, Policy
 from txndb.encoding.keys import KEY_MAX, TABLES, data_span
-from txndb.errors import DiskFullError, SnapshotTooOldError, TxndbError
+from txndb.exceptions import DiskFullError, SnapshotTooOldError, TxndbError
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sim.machine import process
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, ProtectedTimestamps

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.cluster.disk_space import set_free_space
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.errors import DiskFullError
+from txndb.exceptions import DiskFullError
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.txn.commit import write_set
 

@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.cluster.placement_world import PlaceWorld
 from tests.support.waiting import do_nothing
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.ranges import api
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.sql.session.planning.planner import Planner

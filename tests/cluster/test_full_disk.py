@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.cluster.disk_space import set_free_space
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.errors import DiskFullError
+from txndb.exceptions import DiskFullError
 from txndb.primitives.ids import Timestamp
 from txndb.ranges.command import IngestCommand
 from txndb.ranges.replica import brings_data

@@ -11,7 +11,7 @@ from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.locks.handovers import Handovers
 from txndb.cluster.policy import Policy
 from txndb.encoding.keys import TABLES
-from txndb.errors import RetryError, UnavailableError
+from txndb.exceptions import RetryError, UnavailableError
 from txndb.ranges import api, handover
 from txndb.ranges.replica import Replica
 from txndb.sim.machine.network import NetworkOptions

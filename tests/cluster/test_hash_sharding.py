@@ -5,7 +5,7 @@ import pytest
 import txndb
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.sql.layer import SqlNode
-from txndb.errors import TxndbError, UnavailableError
+from txndb.exceptions import TxndbError, UnavailableError
 
 CREATE = "CREATE TABLE s (id int PRIMARY KEY USING HASH WITH (bucket_count = 3), v int)"
 FILL = "INSERT INTO s SELECT 10 * i, 0 FROM generate_series(1, 60) i"

@@ -11,7 +11,7 @@ from unittest import mock
 import pytest
 
 from tests.support.cluster.lease_world import OUTCOME_TTL_US, LeaseWorld
-from txndb.errors import DiskFullError, LockTimeoutError, SqlError
+from txndb.exceptions import DiskFullError, LockTimeoutError, SqlError
 from txndb.memory.budget import MemoryScratch
 from txndb.ranges import pacing
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN

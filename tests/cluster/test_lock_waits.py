@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.cluster.lease_world import NODES, LeaseWorld
-from txndb.errors import LockTimeoutError, QueryCanceledError, SqlError
+from txndb.exceptions import LockTimeoutError, QueryCanceledError, SqlError
 from txndb.resources.limits import INTERNAL_LOCK_WAIT_US
 from txndb.sql.session.session import Session
 from txndb.sql.startup import open_maintenance_session

@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.cluster.clients import OK, POSTGRES_18, WAITS, Client
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
-from txndb.errors import RetryError
+from txndb.exceptions import RetryError
 from txndb.ranges import api
 from txndb.ranges.lockitems import existence_key_of
 from txndb.txn.commit import write_set

@@ -5,7 +5,7 @@ import pytest
 import txndb
 from tests.support.client.simulated import core_of
 from txndb.cluster.sql import notifier
-from txndb.errors import OutcomeUnknownError
+from txndb.exceptions import OutcomeUnknownError
 from txndb.sql.session import notifications
 from txndb.testing.world import SimulatedCluster
 

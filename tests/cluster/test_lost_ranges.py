@@ -9,7 +9,7 @@ from tests.support.cluster.placement_world import PlaceWorld
 from tests.support.replication import consumer
 from txndb.cluster import lost_ranges
 from txndb.cluster.quorum_recovery import QuorumRecovery
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.ranges import api
 from txndb.sql.catalog.store import SYSTEM
 

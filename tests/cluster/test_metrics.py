@@ -5,7 +5,7 @@ import re
 import pytest
 
 from tests.support.cluster.lease_world import leased
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.primitives.histogram import Histogram
 from txndb.primitives.metric_labels import labeled, split_labels
 

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.errors import LockTimeoutError
+from txndb.exceptions import LockTimeoutError
 from txndb.ranges import api, reading
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.resources.limits import SCAN_PAGE_BYTES_MAX

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.cluster.store_world import StoreWorld, descriptor, node_over
 from txndb.cluster.wire.envelopes import from_wire, to_wire
-from txndb.errors import (
+from txndb.exceptions import (
     CorruptionError,
     DiskFullError,
     InternalError,

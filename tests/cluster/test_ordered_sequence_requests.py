@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.cluster.ordered_sequences import NEXT, OrderedWorld
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 
 INSERT = "INSERT INTO t (v) VALUES ($1) RETURNING id"
 

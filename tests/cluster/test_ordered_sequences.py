@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.cluster.ordered_sequences import NEXT, OrderedWorld
 from txndb.cluster.wire.messages import SequenceRequest, SequenceResponse
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.txn.coordinator import Transaction
 
 UNORDERED = "SET txndb.ordered_sequences = off"

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.cluster.lease_world import leased
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import KeyExistsError
+from txndb.exceptions import KeyExistsError
 from txndb.txn.api import Lock
 from txndb.txn.buffer.write_buffer import WriteBuffer
 

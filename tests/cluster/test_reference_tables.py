@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.cluster.lease_world import LEASE_US, LeaseWorld
 from txndb.encoding.keys import TABLES, decode_table_prefix
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.ranges import api
 from txndb.resources.limits import NodeLimits
 from txndb.sim.machine import process

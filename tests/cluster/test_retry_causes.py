@@ -8,8 +8,8 @@ import pytest
 from tests.support.cluster.clients import OK, POSTGRES_18, Client
 from tests.support.cluster.lease_world import dispose_worlds, leased
 from txndb.cluster.locks import reclaims
-from txndb.errors import reasons
-from txndb.errors.retry_causes import MESSAGES, RetryCause
+from txndb.exceptions import reasons
+from txndb.exceptions.retry_causes import MESSAGES, RetryCause
 from txndb.primitives.metric_labels import labeled
 
 UPDATE = "UPDATE t SET v = v + 1 WHERE k = 1"

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.encoding.keys import TABLES
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.ranges import api
 from txndb.txn.routing import Sender
 

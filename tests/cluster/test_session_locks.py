@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.errors import QueryCanceledError, SqlError, TxndbError
+from txndb.exceptions import QueryCanceledError, SqlError, TxndbError
 from txndb.sql.session.session import Session
 
 T = TypeVar("T")

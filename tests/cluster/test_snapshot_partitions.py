@@ -7,7 +7,7 @@ import pytest
 from tests.support.cluster.clocks import pinned_world
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.cluster.placement_world import PlaceWorld
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sim.machine import process
 from txndb.sql.backup.protected_timestamps import read_protected_timestamps
 

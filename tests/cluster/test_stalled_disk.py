@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.placement.fitness import PROBATION_US
-from txndb.errors import OutcomeUnknownError, QueryCanceledError
+from txndb.exceptions import OutcomeUnknownError, QueryCanceledError
 from txndb.sim.broken import without
 from txndb.sim.clients import SimConnection
 from txndb.sim.lasting import imitate_older_release

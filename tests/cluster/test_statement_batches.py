@@ -7,7 +7,7 @@ import gc
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sql.session.shortcuts.batching.statement import BatchedStatement
 
 GATEWAY = 2

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 
 LEVELS = ["none", "ddl", "mod", "all"]
 LOWEST_LEVELS = {

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.breadth import only_in_gate
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.errors import RetryError, TxndbError
+from txndb.exceptions import RetryError, TxndbError
 from txndb.sql import bridge
 from txndb.sql.executor.by_key.access import LockedRow
 from txndb.sql.executor.by_key.run import KeyedRun

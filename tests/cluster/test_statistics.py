@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 from txndb.encoding.keys import STATISTICS
-from txndb.errors import SnapshotTooOldError, TxndbError
+from txndb.exceptions import SnapshotTooOldError, TxndbError
 from txndb.resources.scheduler import Scheduler
 from txndb.sql.statistics import service
 

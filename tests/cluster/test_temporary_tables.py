@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
-from txndb.errors import RetryError, TxndbError
+from txndb.exceptions import RetryError, TxndbError
 from txndb.sim.clients import SimConnection
 
 TEMPORARY_TABLES = "SELECT relname FROM pg_class WHERE relpersistence = 't' AND relkind = 'r'"

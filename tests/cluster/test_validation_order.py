@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.cluster.clocks import pinned_world
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.resources.limits import DEADLOCK_TIMEOUT_US
 from txndb.txn.commit.participants import Participants
 

@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.identity import IDENTITY_KEY, load_identity
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.primitives.ids import NodeId
 from txndb.releases.versions import BINARY_VERSION, PREVIOUS_VERSION
 from txndb.sim.machine.host import SimHost

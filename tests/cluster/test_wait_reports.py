@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.cluster.clients import NO_YIELD_DELAY, POSTGRES_18
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
-from txndb.errors import RetryError, SqlError, TxndbError
+from txndb.exceptions import RetryError, SqlError, TxndbError
 from txndb.ranges import contention
 from txndb.sim.clients import SimConnection
 from txndb.sql.catalog.activity import Connection

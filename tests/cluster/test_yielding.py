@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.cluster.clients import NO_YIELD_DELAY
 from tests.support.cluster.lease_world import LEASE_US, LeaseWorld, dispose_worlds
-from txndb.errors import LockTimeoutError, RetryError, SqlError
+from txndb.exceptions import LockTimeoutError, RetryError, SqlError
 from txndb.sim.clients import SimConnection
 from txndb.txn.locks import yielding
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tests.support.console import ConsoleWorld
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 
 SLOW_ROWS = "SELECT g, CASE WHEN g = 20000 THEN pg_sleep(6) END FROM generate_series(1, 20000) g"
 LATE_ERROR = "SELECT g, 1 / (19000 - g) FROM generate_series(1, 20000) g"

@@ -5,7 +5,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sql.types.datetime.cron_expressions import next_job_time
 
 

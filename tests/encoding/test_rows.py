@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from txndb.encoding.rows import row_codec
-from txndb.errors import CorruptionError
+from txndb.exceptions import CorruptionError
 
 VALUES: dict[str, st.SearchStrategy[Any]] = {
     "bool": st.booleans(),

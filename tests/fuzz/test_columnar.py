@@ -13,7 +13,7 @@ from tests.support.fuzz.budget import seeds
 from tests.support.sql.columnar_answers import answer
 from txndb.cluster.columnar.dispatch import LocalRead
 from txndb.cluster.columnar.stages import StagedRead
-from txndb.errors import ColumnarError
+from txndb.exceptions import ColumnarError
 
 VALUES = {
     "small": ("smallint", "0 1 -1 7 32767 -32768"),

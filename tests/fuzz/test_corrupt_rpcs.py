@@ -27,7 +27,7 @@ from txndb.cluster.node import Node
 from txndb.cluster.replicas.snapshots import SnapshotHeader
 from txndb.cluster.wire.envelopes import Chain
 from txndb.cluster.wire.messages import JoinRequest
-from txndb.errors import ProtocolError, TxndbError
+from txndb.exceptions import ProtocolError, TxndbError
 from txndb.primitives.ids import NodeId
 
 pytestmark = pytest.mark.fuzz

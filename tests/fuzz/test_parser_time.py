@@ -15,7 +15,7 @@ from tests.support.fuzz.growth import Pumped, is_superlinear
 from tests.support.fuzz.values import VALUES
 from tests.support.sql.harness import new_session
 from txndb.client.placeholders import convert
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sql.parse import normalize, parse, scan, tokenize
 from txndb.sql.session.shared.redaction import fingerprint
 from txndb.sql.types.numeric.templates import number_to_char

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from tests.support.fuzz.budget import budget
 from tests.support.storage.log_model import STORE_ID, TINY, entry
-from txndb.errors import CorruptionError, StoreError
+from txndb.exceptions import CorruptionError, StoreError
 from txndb.sim.machine.disk import SimDisk
 from txndb.storage.raftlog import RaftLog
 from txndb.storage.raftlog.format import segment_name

@@ -19,7 +19,7 @@ from tests.support.fuzz.budget import budget
 from tests.support.sql import slt
 from tests.support.sql.harness import Database
 from txndb.encoding.keys import KEY_MAX
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sql.catalog.store import NEXT_ID_KEY, ROWID_KEY, SYSTEM, sequence_key
 from txndb.sql.session.session import Session
 

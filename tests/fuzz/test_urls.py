@@ -12,7 +12,7 @@ from tests.support.fuzz.budget import budget
 from txndb.client.errors import InterfaceError
 from txndb.client.target import parse_target
 from txndb.cluster.members.addresses import parse_address
-from txndb.errors import ProtocolError
+from txndb.exceptions import ProtocolError
 
 pytestmark = pytest.mark.fuzz
 

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from txndb.errors import PLAN_CHANGED, SqlError, sql_error
+from txndb.exceptions import PLAN_CHANGED, SqlError, sql_error
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 from txndb.resources.limits import STATEMENT_BYTES_MAX

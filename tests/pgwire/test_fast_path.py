@@ -20,7 +20,7 @@ import pytest
 
 from tests.support.breadth import only_in_gate
 from txndb.clock import Clock
-from txndb.errors import InternalError, RetryError
+from txndb.exceptions import InternalError, RetryError
 from txndb.pgwire import frontend
 from txndb.primitives.metric_labels import labeled
 from txndb.resources.scheduler import Scheduler

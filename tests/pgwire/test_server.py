@@ -16,7 +16,7 @@ import pytest
 from tests.support.pgwire.fake_session import FakeSession
 from tests.support.pgwire.serving import BOUND_S, Serving, serving
 from tests.support.sql.harness import Database
-from txndb.errors import RetryError
+from txndb.exceptions import RetryError
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.backend import CommandComplete, DataRow, Done, ErrorResponse, ReadyForQuery
 from txndb.pgwire.framing import Malformed

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from tests.support.raft.cluster import MemoryLog
 from tests.support.raft.rig import FIVE, LATE_US, ONE, THREE, TWO, Rig, entry
-from txndb.errors import CorruptionError, InternalError, ProtocolError
+from txndb.exceptions import CorruptionError, InternalError, ProtocolError
 from txndb.primitives.ids import ReplicaId
 from txndb.raft import (
     KIND_CONFIG,

@@ -14,7 +14,7 @@ from tests.support.golden import (
     run_golden,
     run_golden_text,
 )
-from txndb.errors import LimitError
+from txndb.exceptions import LimitError
 
 
 def handle(command: Command) -> str:

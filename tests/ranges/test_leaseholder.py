@@ -12,7 +12,7 @@ import pytest
 from tests.support.golden import golden_paths, run_golden
 from tests.support.ranges.canaries import canaries_of
 from tests.support.ranges.range_script import RangeScript
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.sim.broken import without
 
 PATHS = golden_paths("leaseholder")

@@ -12,7 +12,7 @@ import pytest
 from tests.support.golden import golden_paths, run_golden
 from tests.support.ranges.canaries import canaries_of
 from tests.support.ranges.lock_script import LockScript, make_txn
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.primitives.ids import RangeId
 from txndb.ranges.escalation import escalate
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED

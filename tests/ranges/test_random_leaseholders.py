@@ -9,7 +9,7 @@ import pytest
 from tests.support.fuzz.budget import seeds
 from tests.support.ranges import gateway_model
 from tests.support.ranges.leaseholder_world import Violation, run_random_faults
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.ranges.lockitems import SHARED
 from txndb.sim.broken import without
 

@@ -13,7 +13,7 @@ from tests.support.ranges.range_script import prepared_writes
 from tests.support.ranges.state import REPLICA, TERM, attempt, bootstrap_engine, entry, load, meta
 from txndb.cluster.clocks.offset import highest_applied
 from txndb.encoding.keys import DATA, RANGE_LOCAL
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.primitives.ids import NodeId, RangeId, Timestamp
 from txndb.raft.types import KIND_CONFIG, KIND_NORMAL, Config, Entry
 from txndb.ranges import keys

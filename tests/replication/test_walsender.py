@@ -6,7 +6,7 @@ from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.replication.consumer import CREATE_SLOT, Consumer, ServerError, changes, error_of
 from txndb.cluster.feed.idle_ranges import IdleRanges
 from txndb.encoding.keys import KEY_MAX, TABLES
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.pgwire import frontend
 from txndb.sql.replication.positions import current_lsn
 from txndb.sql.replication.sorting import SortedChanges

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.server.recorder import Recorder
 from txndb.client import connect
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.server.access.certificates import MutualTls
 from txndb.server.peers.rpc import RpcClient
 from txndb.server.peers.transport import ServerTransport

@@ -6,7 +6,7 @@ import pytest
 
 from txndb.client import OperationalError
 from txndb.client.passwords import Login
-from txndb.errors import ProtocolError, SqlError
+from txndb.exceptions import ProtocolError, SqlError
 from txndb.server.access.scram import Exchange
 from txndb.server.access.throttle import LoginThrottle
 from txndb.sql.catalog.acl.verifiers import Verifier

@@ -18,7 +18,7 @@ from typing import cast
 
 import pytest
 
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.tools.bench import WORKLOADS, Client, StatementError, _one, percentile, run_bench
 from txndb.tools.bench_client import open_connection
 from txndb.tools.demo import Demo

@@ -23,7 +23,7 @@ from tests.support.waiting import wait_until
 from txndb.clock import Clock
 from txndb.clock.source import ErrorSource
 from txndb.cluster.clocks import problems
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.server import chrony
 from txndb.server.chrony import Chronyd, decode_report, request_report
 from txndb.server.timesource import AutoTime, make_time_source

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import txndb
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.host import platform
 from txndb.server import resources
 from txndb.server.config import ConfigError, parse_size

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from txndb.errors import ShutdownError, StoreError
+from txndb.exceptions import ShutdownError, StoreError
 from txndb.server.embedded import Embedded, open_embedded
 
 

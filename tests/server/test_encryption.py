@@ -13,7 +13,7 @@ from click.testing import CliRunner
 import txndb
 from tests.support.encrypted_disks import count_in_image, mounted_image, new_key, write_keys
 from tests.support.waiting import wait_until
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.host import fscrypt
 from txndb.server.disk.encryption import INNER, RECORD, EncryptedDirectory, opened_for_repair
 from txndb.server.disk.encryption_keys import KeyFile

@@ -15,7 +15,7 @@ from bench.support.clusters import read_metrics
 from tests.support.breadth import only_in_gate
 from tests.support.releases import LAST_RELEASE, extract
 from tests.support.waiting import wait_until
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.host import wheels
 from txndb.server.disk.datadir import DataDir
 from txndb.shell.cli import main

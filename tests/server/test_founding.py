@@ -10,7 +10,7 @@ import yaml
 
 from tests.support.skips import ROOT
 from txndb.cluster.members.addresses import parse_address
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.server import founding
 from txndb.server.config import ConfigError, ServerConfig
 from txndb.server.environment import EXIT_FATAL

@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.server.disk.io import InlineIo, ThreadIo
 from txndb.server.disk.memory import MemoryDisk
 from txndb.server.environment import exception_handler

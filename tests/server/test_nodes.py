@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 import txndb
-from txndb.errors import CorruptionError, StoreError
+from txndb.exceptions import CorruptionError, StoreError
 from txndb.server.disk.datadir import DataDir
 from txndb.server.embedded import NoPeers
 from txndb.server.environment import RealEnvironment

@@ -11,7 +11,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.resources.limits import CANCELS_MAX, HTTP_CONNECTIONS_MAX, NodeLimits
 from txndb.server.disk import descriptors
 from txndb.server.main import ReadyInfo

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from txndb.cluster.wire.envelopes import from_wire, to_wire
 from txndb.cluster.wire.packets import PACKET_HEADER, PacketReader, encode_packet
-from txndb.errors import CorruptionError, ProtocolError, RetryError, SqlError
+from txndb.exceptions import CorruptionError, ProtocolError, RetryError, SqlError
 from txndb.server.peers.handshake import decode_hello, decode_welcome
 
 

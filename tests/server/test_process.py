@@ -20,7 +20,7 @@ import pytest
 
 from tests.support.skips import Capability, require
 from tests.support.waiting import wait_until
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.server.main import ReadyInfo
 from txndb.testing.cluster import free_port
 from txndb.tools.localcluster import START_TIMEOUT_S, LocalCluster, LocalNode

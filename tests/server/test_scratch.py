@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from txndb.errors import DiskFullError
+from txndb.exceptions import DiskFullError
 from txndb.server.disk import scratch
 from txndb.server.disk.files import OsDisk
 from txndb.server.disk.io import ThreadIo

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.pgwire.raw_client import Raw
 from tests.support.waiting import wait_until
-from txndb.errors import DiskFullError
+from txndb.exceptions import DiskFullError
 from txndb.memory.budget import MemoryBudget, MemoryKind, MemoryPlan
 from txndb.pgwire import frontend
 from txndb.pgwire.backend import ErrorResponse, NoticeResponse, NotificationResponse

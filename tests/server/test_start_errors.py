@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.server.cli import server
 from txndb.server.config import ConfigError, Listener, ServerConfig, is_loopback, parse_join, parse_locality
 from txndb.server.disk.datadir import DataDir

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.host.platform import UNBOUNDED_US, KernelClock, host_id
 from txndb.server.timesource import make_time_source
 

@@ -16,7 +16,7 @@ import uvloop
 from tests.support.server.recorder import WAIT_S, Recorder
 from txndb.cluster.wire.envelopes import Chain, decode_answer
 from txndb.cluster.wire.packets import PacketReader
-from txndb.errors import DamagedError, RetryError, SqlError, UnavailableError
+from txndb.exceptions import DamagedError, RetryError, SqlError, UnavailableError
 from txndb.primitives.ids import NodeId
 from txndb.resources.limits import PEER_QUEUE_BYTES_MAX
 from txndb.server.peers import links, rpc

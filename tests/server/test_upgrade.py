@@ -11,7 +11,7 @@ import txndb
 from tests.support.breadth import only_in_gate
 from tests.support.releases import RELEASES, extract
 from tests.support.waiting import wait_until
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.releases.versions import BINARY_VERSION, PREVIOUS_VERSION
 from txndb.testing.cluster import free_port
 from txndb.tools.localcluster import LocalNode, wait_replicated

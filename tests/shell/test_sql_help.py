@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.shell.sql_help import help_on, read_help, statement_names
 from txndb.sql.parse.parser import parse_one
 from txndb.sql.parse.tables import GRAMMAR

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from txndb.checkers.history import History
-from txndb.errors import reasons
+from txndb.exceptions import reasons
 from txndb.sim.application.checker import check
 from txndb.sim.application.conditions import Condition, Conditions
 from txndb.sim.application.requests import REQUESTS

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.support.sim.clients import Setting
-from txndb.errors import OutcomeUnknownError, RetryError, TxndbError, UnavailableError
+from txndb.exceptions import OutcomeUnknownError, RetryError, TxndbError, UnavailableError
 from txndb.sim.clients import ClientBehavior, ClientOptions
 from txndb.sim.seeds import derive
 from txndb.workloads.api import RefusedError

@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.breadth import first_seeds_in_gate
 from tests.support.sql.harness import Database, rows, run_async
-from txndb.errors import InFailedTransactionError, QueryCanceledError, SqlError
+from txndb.exceptions import InFailedTransactionError, QueryCanceledError, SqlError
 from txndb.sim.messages import ExtendedSession
 from txndb.sim.run import NODE_PARTS, Request, load_parts
 from txndb.sim.world import World

@@ -6,7 +6,7 @@ import asyncio
 from random import Random
 
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.errors import DiskFullError
+from txndb.exceptions import DiskFullError
 from txndb.sim.application.conditions import Condition, Conditions
 from txndb.sim.canaries.scenes import AT_REST, JOBS, OVERLOADED, Scene
 from txndb.sim.machine.process import SHORT_VERSIONS_US, node_parts

@@ -10,7 +10,7 @@ from tests.support.sim.clients import Setting
 from tests.support.sim.network import Net
 from tests.support.storage.log_model import STORE_ID, TINY
 from tests.support.storage.raft_log import append, flush, new_disk, open_log
-from txndb.errors import CorruptionError, StoreError
+from txndb.exceptions import CorruptionError, StoreError
 from txndb.sim.clients import ClientBehavior, ClientOptions
 from txndb.sim.machine import rot
 from txndb.sim.machine.clocks import EPOCH_US, ClockOptions, SimClock

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from tests.support.sim.network import Member, Net
-from txndb.errors import InternalError, TxndbError, UnavailableError
+from txndb.exceptions import InternalError, TxndbError, UnavailableError
 from txndb.primitives.ids import NodeId
 from txndb.sim.machine.network import NetworkOptions
 from txndb.sim.nemesis import between, both

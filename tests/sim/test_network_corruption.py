@@ -13,7 +13,7 @@ from tests.support.cluster.lease_world import TABLES_RANGE, LeaseWorld
 from tests.support.sim.network import Member, Net
 from txndb.cluster.clocks.watch import ClockWatch
 from txndb.cluster.sql.statistics import StatisticsPeers
-from txndb.errors import DamagedError, TxndbError
+from txndb.exceptions import DamagedError, TxndbError
 from txndb.sim.machine.network import NetworkOptions, damaged
 
 CORRUPT_EVERYTHING = NetworkOptions(corrupt=1.0)

@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from tests.support.breadth import first_seeds_in_gate
-from txndb.errors import ProtocolError
+from txndb.exceptions import ProtocolError
 from txndb.sim import replay as replays
 from txndb.sim import soak
 from txndb.sim.cli import command

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.checkers.history import History
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.sim.clients import Client
 from txndb.sim.operators.schemarace import SchemaRace
 from txndb.sim.trace import Trace

@@ -15,8 +15,8 @@ import msgspec
 import pytest
 
 from tests.support.breadth import first_seeds_in_gate
-from txndb.errors import TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sim.canaries.scenes import BACKGROUND
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.process import SHORT_VERSIONS_US

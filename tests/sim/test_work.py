@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 import txndb
-from txndb.errors import InternalError, ProtocolError
+from txndb.exceptions import InternalError, ProtocolError
 from txndb.server.pg.listener import PgServer
 from txndb.server.pg.stream import PgStream
 from txndb.sim import soak

@@ -4,7 +4,7 @@ import pytest
 
 import txndb
 from tests.support.sql.harness import Database, error_of, rows, run_async
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.releases.versions import Since
 from txndb.server.config import parse_settings
 from txndb.sql.startup import open_maintenance_session

@@ -6,7 +6,7 @@ import txndb
 from tests.support.backup.databases import code, rows
 from tests.support.client.simulated import core_of
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sql.session.blocks.schema_locks import SchemaLocks
 from txndb.sql.startup import open_maintenance_session, open_session
 from txndb.testing.world import SimulatedCluster

@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.sql.harness import new_session, rows, run_async
-from txndb.errors import InternalError, SqlError, UnavailableError, best_effort
+from txndb.exceptions import InternalError, SqlError, UnavailableError, best_effort
 from txndb.sql.executor.codegen import Codegen
 
 

@@ -14,7 +14,7 @@ import pytest
 import txndb
 from tests.support.sql.cluster_statements import run, state_of
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
-from txndb.errors import RetryError
+from txndb.exceptions import RetryError
 from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.session import Session
 

@@ -10,7 +10,7 @@ import pytest
 from tests.support.postgres.records import Mode
 from tests.support.postgres.reference import empty_database
 from tests.support.sql.harness import Database, outcome, rows, run_async
-from txndb.errors import RetryError
+from txndb.exceptions import RetryError
 from txndb.sql.ddl.index_data import backfill
 
 BEGIN = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1"

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from txndb.errors import CorruptionError, StoreError
+from txndb.exceptions import CorruptionError, StoreError
 from txndb.raft import Entry
 from txndb.server.disk.files import OsDisk
 from txndb.sim.machine.disk import PAGE_BYTES, PowerLostError, SimDisk

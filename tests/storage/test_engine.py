@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from tests.support.storage.engines import DISK_ENGINES, installed_disk_engines, open_engine, write
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.storage.engine import Engine
 
 

@@ -16,7 +16,7 @@ import pytest
 from tests.support.fuzz.budget import seeds
 from tests.support.storage.log_model import STORE_ID, TINY
 from txndb.encoding.keys import RANGE_LOCAL, prefix_end, range_key
-from txndb.errors import InternalError, TxndbError
+from txndb.exceptions import InternalError, TxndbError
 from txndb.raft import Entry
 from txndb.sim.machine.disk import PowerLostError, SimDisk
 from txndb.sim.machine.engine import EngineStore

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.fuzz.budget import seeds
 from tests.support.storage.log_model import Driver, check_equal, run_until_crash
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.sim.machine.disk import PowerLostError, SimDisk
 
 pytestmark = pytest.mark.fuzz

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from tests.support.storage.log_model import TINY, Driver, entry, run_until_crash
 from tests.support.storage.raft_log import append, flush, new_disk, open_log
-from txndb.errors import CorruptionError, DiskFullError, InternalError, StoreError, TxndbError
+from txndb.exceptions import CorruptionError, DiskFullError, InternalError, StoreError, TxndbError
 from txndb.sim.broken import without
 from txndb.sim.machine.disk import PowerLostError, SimDisk
 from txndb.storage.raftlog import (

@@ -18,7 +18,7 @@ import pytest
 from tests.support.breadth import only_in_gate
 from tests.support.skips import Capability, require
 from tests.support.storage.engines import DISK_ENGINES, open_engine
-from txndb.errors import CorruptionError, StoreError
+from txndb.exceptions import CorruptionError, StoreError
 from txndb.storage.engine import Engine, WriteBatch
 from txndb.testing.jepsen.disk import SmallDisk
 

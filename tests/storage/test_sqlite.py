@@ -15,7 +15,7 @@ import pytest
 
 from tests.support.breadth import first_seeds_in_gate
 from tests.support.storage.engines import write
-from txndb.errors import CorruptionError, StoreError
+from txndb.exceptions import CorruptionError, StoreError
 from txndb.storage.memory import MemoryEngine
 from txndb.storage.sqlite import engine as sqlite
 from txndb.storage.sqlite import writer as sqlite_writer

@@ -17,7 +17,7 @@ from tests.support.storage.engines import open_engine
 from tests.support.storage.versioned import migrated
 from txndb.encoding.keys import KEY_MAX, LIVE, data_key, data_span, decode_data_key
 from txndb.encoding.rows import join_rows
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.storage import deletions, mvcc, versioned
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.storage.engines import open_engine
 from tests.support.storage.raft_log import new_disk, open_log
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.storage.engine import WriteBatch
 
 

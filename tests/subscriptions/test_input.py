@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from psycopg.conninfo import conninfo_to_dict
 
 from txndb.client.target import parse_target
-from txndb.errors import ProtocolError, SqlError
+from txndb.exceptions import ProtocolError, SqlError
 from txndb.migrate.address import connection_string
 from txndb.sql.session.shared.redaction import fingerprint, for_log
 from txndb.sql.subscriptions.conninfo import Conninfo

@@ -9,7 +9,7 @@ import pytest
 
 import txndb
 from tests.support.server.forking import ForkedNode
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.tools.localcluster import LocalCluster
 
 pytestmark = [pytest.mark.process, pytest.mark.skipif(sys.platform != "linux", reason="forking needs Linux")]

@@ -35,7 +35,7 @@ from pathlib import Path
 
 import pytest
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 
 GOLDEN_DIR = Path(__file__).parents[1] / "golden"
 REWRITE_VARIABLE = "TXNDB_REWRITE_GOLDEN"

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 
 AS_ALICE = "SET SESSION AUTHORIZATION alice"
 

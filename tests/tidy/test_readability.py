@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 
 pytestmark = pytest.mark.slow
 

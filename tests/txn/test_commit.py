@@ -11,7 +11,7 @@ import asyncio
 import pytest
 
 from tests.support.txn.fakes import FakeGateway, Lease, as_large_commits, at, run
-from txndb.errors import DiskFullError, OutcomeUnknownError, RetryError, UnavailableError
+from txndb.exceptions import DiskFullError, OutcomeUnknownError, RetryError, UnavailableError
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.txn import coordinator

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.txn.fakes import run
-from txndb.errors import InternalError, TxndbError
+from txndb.exceptions import InternalError, TxndbError
 from txndb.ranges import api
 from txndb.sim.run import Request, run_seed
 from txndb.txn import state

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.txn.fakes import START_US, FakeGateway, Lease, as_large_commits, at, descriptor, run
 from txndb.clock import Clock
-from txndb.errors import DiskFullError, LimitError, OutcomeUnknownError, RetryError, UnavailableError
+from txndb.exceptions import DiskFullError, LimitError, OutcomeUnknownError, RetryError, UnavailableError
 from txndb.primitives.ids import RangeId, Timestamp
 from txndb.ranges import api
 from txndb.sim.broken import without

@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.txn.fakes import FakeGateway, at, descriptor, run
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import AttemptId, RangeId, Timestamp
 from txndb.ranges import api
 from txndb.txn import recovery

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.txn.fakes import FakeGateway, descriptor
 from txndb.encoding.keys import KEY_MIN
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id

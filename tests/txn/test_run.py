@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.sql.harness import Database
-from txndb.errors import RetryError, UnavailableError
+from txndb.exceptions import RetryError, UnavailableError
 from txndb.txn.api import Txn
 from txndb.txn.run import run
 

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from txndb.errors import DiskFullError
+from txndb.exceptions import DiskFullError
 from txndb.memory.budget import MemoryBudget, MemoryKind, MemoryScratch
 from txndb.resources.limits import NodeLimits
 from txndb.resources.pool import InlinePool

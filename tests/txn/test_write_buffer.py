@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from tests.support.breadth import first_seeds_in_gate
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.errors import DiskFullError, LimitError, TxndbError
+from txndb.exceptions import DiskFullError, LimitError, TxndbError
 from txndb.memory.budget import MemoryBudget, MemoryScratch
 from txndb.resources.limits import NodeLimits
 from txndb.txn.buffer import sorted_run, spilled, write_buffer

@@ -13,7 +13,7 @@ from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.frozen import frozen_rows, old_database, starting_as
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.cluster.sql import layer
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.catalog.store import descriptor_key, is_descriptor_key
 from txndb.upgrades import texts

@@ -25,7 +25,7 @@ from txndb.client.queries import Query, query_text
 from txndb.client.results import Row
 from txndb.client.values import BYTEA_OID, adapt, text_bytes
 from txndb.client.wire import OpenCopy
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.text.scripts import code_pieces, split_script
 
 CHUNK_BYTES: Final = 64 * 1024

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from txndb.client.errors import DataError, NotSupportedError
 from txndb.client.loading import Load, Loaders, interval_parts, load_array, loader, precision_and_scale
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.pgwire.backend import Column
 
 RawRows = list[list[bytes | None]]

@@ -12,7 +12,7 @@ from txndb.client.placeholders import Parameters
 from txndb.client.protocol_session import ProtocolSession
 from txndb.client.queries import Query, query_text
 from txndb.client.wire import RawResult
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 
 ITERATION_ROWS: Final = 100
 """The default of `itersize`."""

@@ -25,7 +25,7 @@ from txndb.client.transport import Transport, negotiate
 from txndb.client.waiting import Waiter
 from txndb.client.watchdog import ANSWER_BYTES, PING_TIMEOUT_S, PingResult, Watchdog, read_answer
 from txndb.client.wire import Wire
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.host import platform, silence
 from txndb.host.unix_sockets import socket_address
 from txndb.pgwire.ping import node_of_process, ping_message

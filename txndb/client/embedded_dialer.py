@@ -23,8 +23,8 @@ from txndb.client.target import Target
 from txndb.client.transport import Transport
 from txndb.client.waiting import BlockingWaiter, Waiter
 from txndb.client.wire import Wire
-from txndb.errors import StoreError, TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import StoreError, TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.host import platform
 from txndb.host.collector import collector_paused
 from txndb.host.deferred_modules import defer_import

@@ -13,9 +13,9 @@ from functools import cache
 from typing import Final
 
 from txndb.client.diagnostics import Diagnostics
-from txndb.errors import TxndbError
-from txndb.errors.conditions import codes_by_condition
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError
+from txndb.exceptions.conditions import codes_by_condition
+from txndb.exceptions.sqlstate import SqlState
 
 
 class ConnectionWarning(UserWarning):
@@ -168,11 +168,6 @@ _LATER_CONDITIONS: Final = {
     "file_name_too_long": [SqlState.FILE_NAME_TOO_LONG],
 }
 """The conditions that PostgreSQL has added since version 15."""
-_PEP_249_CLASSES: Final = (
-    *(Warning, Error, InterfaceError, DatabaseError, DataError, OperationalError),
-    *(IntegrityError, ProgrammingError, NotSupportedError),
-)
-"""`InternalError` is missing because the server has a class of that name in `txndb.errors`."""
 _condition_classes: Final[dict[str, type[DatabaseError]]] = {}
 
 
@@ -209,12 +204,9 @@ def lookup(sqlstate: str) -> type[DatabaseError]:
     raise KeyError(sqlstate)
 
 
-def exported(name: str) -> object:
-    """Return what the driver offers under a name in `txndb.errors`, or raise `KeyError`."""
-    for code, class_name in _class_names().items():
-        if class_name == name:
-            return class_of(code)
-    return {member.__name__: member for member in (*_PEP_249_CLASSES, lookup)}[name]
+def class_named(name: str) -> type[DatabaseError] | None:
+    """Return the class of the condition that has this name in `txndb.errors`, if there is one."""
+    return next((class_of(code) for code, class_name in _class_names().items() if class_name == name), None)
 
 
 def from_node(error: TxndbError) -> DatabaseError:

@@ -23,7 +23,7 @@ from txndb.client.errors import DataError, Error, InterfaceError
 from txndb.client.oids import ARRAY_OF, FIRST_DEFINED_OID, RANGES
 from txndb.client.wire import RawResult
 from txndb.client.wrapped import Multirange, Range
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 
 Load = Callable[[bytes], Any]
 

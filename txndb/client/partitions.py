@@ -28,7 +28,7 @@ from txndb.client.routing import dialer_for, host_and_port, open_advertised
 from txndb.client.target import Target
 from txndb.client.waiting import BlockingWaiter, Waiter, finish
 from txndb.client.wire import Wire
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.pgwire.wanted_node import CLUSTER_ID_PARAMETER, NODE_SETTING
 
 T = TypeVar("T")

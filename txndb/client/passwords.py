@@ -9,8 +9,8 @@ from functools import partial
 from typing import Final
 
 from txndb.client.errors import InterfaceError, NotSupportedError, OperationalError
-from txndb.errors import SqlError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.pgwire.passwords import NONCE_BYTES, PasswordExchange
 
 ITERATIONS_MAX: Final = 2**31 - 1

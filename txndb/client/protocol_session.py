@@ -46,7 +46,7 @@ from txndb.client.target import Omitted, Route, Target, TargetName, directory_hi
 from txndb.client.values import BYTEA_OID, adapt, text_bytes
 from txndb.client.waiting import Waiter
 from txndb.client.wire import NextChunk, OpenCopy, RawResult, Wire
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.pgwire import frontend
 from txndb.pgwire.backend import NOT_RUN, SAFE_TO_RESEND, NotificationResponse
 from txndb.text.lexical import code_start, without_comments

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Protocol, TypeAlias
 
 from txndb.client.errors import DataError, ProgrammingError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 
 
 class Composable(Protocol):

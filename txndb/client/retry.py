@@ -20,7 +20,7 @@ from typing import Concatenate, Final, ParamSpec, TypeVar
 
 from txndb.client.connection import Connection, ConnectionState
 from txndb.client.errors import Error, ProgrammingError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 
 ATTEMPTS_MAX: Final = 20
 PAUSE_FIRST_S: Final = 0.001

@@ -27,7 +27,7 @@ from txndb.client.target import Route, Target
 from txndb.client.waiting import Waiter
 from txndb.client.wire import Wire
 from txndb.encoding.keys import group_bucket
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.pgwire import frontend
 from txndb.pgwire.wanted_node import CLUSTER_ID_PARAMETER, NODE_SETTING
 

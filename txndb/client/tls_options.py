@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from txndb.client.errors import InterfaceError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.pgwire.wanted_node import node_label
 from txndb.text.files import FileError, stamp
 from txndb.tls.client import ClientTls

@@ -21,7 +21,7 @@ from txndb.client.errors import DataError, NotSupportedError
 from txndb.client.loading import loader as loader
 from txndb.client.oids import ARRAY_OF
 from txndb.client.wrapped import Json, Multirange, Range
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 
 BYTEA_OID: Final = 17
 

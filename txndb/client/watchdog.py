@@ -15,7 +15,7 @@ import enum
 from collections.abc import Callable, Sequence
 from typing import Final, Generic, NamedTuple, TypeVar
 
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.pgwire import backend
 from txndb.pgwire.ping import NEW_SESSION
 

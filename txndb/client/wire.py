@@ -37,7 +37,7 @@ from txndb.client.passwords import Login
 from txndb.client.transport import Transport
 from txndb.client.waiting import BLOCKING, Waiter
 from txndb.client.watchdog import Watchdog
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.host import silence
 from txndb.host.platform import READABLE, WRITABLE, poll, receive_now, send_now
 from txndb.pgwire import backend, frontend

@@ -7,7 +7,7 @@ from typing import Generic, TypeVar
 import msgspec
 
 from txndb.client.errors import DataError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 
 T = TypeVar("T")
 

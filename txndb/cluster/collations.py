@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 from txndb.cluster.role import NodeRole
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.primitives.ids import NodeId
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.collation_check import CollationCheck

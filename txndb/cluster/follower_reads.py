@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Final
 
 from txndb.cluster.role import NodeRole
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import NodeId, RangeId, Timestamp, make_timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor

@@ -50,7 +50,7 @@ from txndb.cluster.wire.messages import (
     YieldRefusal,
     YieldRequest,
 )
-from txndb.errors import (
+from txndb.exceptions import (
     ProtocolError,
     reasons,
 )

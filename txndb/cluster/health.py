@@ -26,8 +26,8 @@ from txndb.cluster.range_health import Circumstances, RangeHealth
 from txndb.cluster.readiness import StartStep
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import KEY_MIN, TABLES
-from txndb.errors import TxndbError, UnavailableError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError, UnavailableError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import NodeId
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor

@@ -8,7 +8,7 @@ import msgspec
 
 from txndb.cluster.wire.messages import Member
 from txndb.encoding.keys import store_key
-from txndb.errors import CorruptionError, StoreError
+from txndb.exceptions import CorruptionError, StoreError
 from txndb.primitives.ids import NodeId
 from txndb.releases.versions import BINARY_VERSION
 from txndb.storage.engine import WriteBatch

@@ -66,7 +66,7 @@ from txndb.cluster.wire.messages import (
 )
 from txndb.cluster.wire.routes import Routes
 from txndb.encoding.keys import KEY_MAX, KEY_MIN
-from txndb.errors import (
+from txndb.exceptions import (
     CorruptionError,
     InternalError,
     ProtocolError,

@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 
 from txndb.cluster.environment import Environment, OutgoingSocket
 from txndb.cluster.options import NodeOptions
-from txndb.errors import ProtocolError, SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import ProtocolError, SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 from txndb.pgwire.passwords import NONCE_BYTES, PasswordExchange

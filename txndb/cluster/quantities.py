@@ -9,7 +9,7 @@ import re
 from decimal import Decimal
 from typing import Final
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sql import types
 from txndb.sql.types.core import INTERVAL
 from txndb.sql.types.datetime.interval import infinite_sign, sort_key

@@ -25,7 +25,7 @@ from txndb.cluster.placement.keeper import COPY_KEY, encode_policy, stored_polic
 from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.replicas.opening import open_log, reconcile_store
 from txndb.encoding.keys import META, META_END, TABLES
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.primitives.ids import NodeId, RangeId, Timestamp
 from txndb.raft import quorum
 from txndb.raft.types import KIND_CONFIG, Config

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from txndb.cluster.node import Node
-from txndb.errors import best_effort
+from txndb.exceptions import best_effort
 
 _WAIT_S: Final = 0.5
 

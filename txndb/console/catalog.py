@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from txndb.cluster.node import Node
 from txndb.console.background import BackgroundRead
 from txndb.console.markup import Html, tag
-from txndb.errors import best_effort
+from txndb.exceptions import best_effort
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import load_catalog, read_version

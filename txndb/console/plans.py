@@ -7,7 +7,7 @@ from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from txndb.console.rings import Layout, Ring
-from txndb.errors import best_effort
+from txndb.exceptions import best_effort
 from txndb.sql.catalog.activity import StatementKey
 from txndb.sql.explain.describe import PlanDescriber
 from txndb.sql.explain.formats import Style, plan_lines

@@ -17,7 +17,7 @@ from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 
 P = TypeVar("P")
 PAGE_BYTES_MAX: Final = 64 * 1024

@@ -23,7 +23,7 @@ import msgspec
 
 from txndb.encoding.generated import define
 from txndb.encoding.values import BoundedArray, Interval, with_bounds
-from txndb.errors import CorruptionError
+from txndb.exceptions import CorruptionError
 from txndb.primitives.datum import Datum
 
 SKIPPED_MIN: Final = 16

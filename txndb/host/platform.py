@@ -21,7 +21,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 
 LINUX: Final = sys.platform == "linux"
 MACOS: Final = sys.platform == "darwin"

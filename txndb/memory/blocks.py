@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import Generic, NamedTuple, TypeVar
 from zlib import crc32
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.memory.budget import Scratch
 
 T = TypeVar("T")

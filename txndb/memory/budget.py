@@ -23,8 +23,8 @@ from enum import StrEnum
 from sys import getrefcount
 from typing import Final, NamedTuple, Protocol
 
-from txndb.errors import DiskFullError, TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import DiskFullError, TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.memory.shortage import SCRATCH, Claim, Holder, Owner, claims_of, judge
 from txndb.resources.limits import WORKING_MEMORY_BYTES, NodeLimits
 

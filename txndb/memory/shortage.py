@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Final, NamedTuple, Protocol
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 
 Owner = bytes | int | None
 """A transaction's attempt id, a session's process id, or None for the node's own work."""

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 import click
 
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.migrate.database import Database
 from txndb.migrate.display import counted, print_list
 from txndb.migrate.errors import MigrationError, StatementError

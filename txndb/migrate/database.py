@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from txndb.client import Connection, Error, OperationalError, connect
 from txndb.client.results import Row
 from txndb.client.stored_passwords import find_in_file
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.migrate.address import connection_string, parse_url, parse_url_for_peer
 from txndb.migrate.errors import MigrationError, StatementError
 from txndb.primitives.datum import Datum

@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final
 
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.migrate.database import Database
 from txndb.migrate.display import counted, status_line
 from txndb.migrate.errors import MigrationError, StatementError

@@ -19,7 +19,7 @@ from typing import Final
 
 import click
 
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.migrate.changed_rows import ChangedRows, changed_rows
 from txndb.migrate.checkpoint import (
     DATA_EXCEPTION,

@@ -14,7 +14,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.migrate.database import Database, qualified_name, quote_identifier
 from txndb.migrate.errors import MigrationError, StatementError
 from txndb.migrate.identities import generated_in_identity, identity_indexes, tables_without_identity

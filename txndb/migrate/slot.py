@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import Final
 
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.migrate.database import Database
 from txndb.migrate.display import status_line
 from txndb.migrate.errors import MigrationError, StatementError

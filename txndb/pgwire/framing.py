@@ -27,8 +27,8 @@ from typing import Final, Generic, TypeVar
 
 import msgspec
 
-from txndb.errors import ProtocolError, TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import ProtocolError, TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 
 _unpack_header = struct.Struct("!BI").unpack_from
 unpack_u32 = struct.Struct("!I").unpack_from

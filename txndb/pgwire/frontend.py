@@ -21,7 +21,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors import ProtocolError
+from txndb.exceptions import ProtocolError
 from txndb.pgwire.framing import (
     Decoder,
     Framer,

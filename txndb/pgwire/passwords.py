@@ -8,8 +8,8 @@ from base64 import b64decode, b64encode
 from collections.abc import Callable
 from typing import Final
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.text.connection_strings import allowed_auth_methods
 from txndb.text.saslprep import saslprep
 

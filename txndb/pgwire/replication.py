@@ -8,7 +8,7 @@ from __future__ import annotations
 import struct
 from typing import Final, NamedTuple
 
-from txndb.errors import ProtocolError
+from txndb.exceptions import ProtocolError
 
 COPY_BOTH_RESPONSE: Final = b"W\x00\x00\x00\x07\x00\x00\x00"
 

@@ -97,7 +97,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Sequence
 from typing import Any
 
-from txndb.errors import CorruptionError, InternalError
+from txndb.exceptions import CorruptionError, InternalError
 from txndb.primitives.ids import ReplicaId
 from txndb.raft import quorum
 from txndb.raft.progress import Progress, State

@@ -12,8 +12,8 @@ from typing import Annotated, Protocol
 
 import msgspec
 
-from txndb.errors import CorruptionError, ProtocolError, TxndbError, UnavailableError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import CorruptionError, ProtocolError, TxndbError, UnavailableError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import ReplicaId
 from txndb.resources import limits
 

@@ -23,7 +23,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import AttemptId, NodeId, RangeId, ReplicaId, Timestamp
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.resources.limits import ANSWER_BYTES_MAX, FUTURE_US_MAX

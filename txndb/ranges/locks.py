@@ -41,7 +41,7 @@ from operator import attrgetter
 from typing import Final
 
 from txndb.encoding.keys import decode_table_prefix
-from txndb.errors import InternalError, LimitError, reasons
+from txndb.exceptions import InternalError, LimitError, reasons
 from txndb.primitives.ids import RangeId, Timestamp, Token
 from txndb.ranges.api import DowngradeLocks, LockingRequest, Span, TxnMeta, Wounded, YieldPolicy
 from txndb.ranges.contention import Conflict, LockOrigins, OpenWait

@@ -13,8 +13,8 @@ import msgspec
 from txndb.clock import Clock
 from txndb.encoding.columns import DecodedColumns
 from txndb.encoding.rows import count_rows, join_rows, rows_apart
-from txndb.errors import SqlError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.pages import Page, PageLru

@@ -19,7 +19,7 @@ from typing import TypeVar, TypeVarTuple
 
 from txndb.clock import Clock
 from txndb.encoding.keys import CATALOG, CATALOG_VERSION, CLUSTER, DEFINITIONS, META, SEQUENCES, STATISTICS
-from txndb.errors import DiskFullError, InternalError
+from txndb.exceptions import DiskFullError, InternalError
 from txndb.primitives.ids import AttemptId, NodeId, RangeId, ReplicaId
 from txndb.raft import quorum
 from txndb.raft.core import Raft

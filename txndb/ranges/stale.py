@@ -6,7 +6,7 @@ that meets one of these goes to the leaseholder, and waits there.
 
 from __future__ import annotations
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.reading import ReplicaReader

@@ -44,7 +44,7 @@ def fail(message: str, exit_code: int) -> NoReturn:
 
 def require_node_platform() -> None:
     """Exit with an error message if this platform cannot run a node. Call it before importing a node's modules."""
-    from txndb.errors import StoreError
+    from txndb.exceptions import StoreError
     from txndb.host.platform import check_nodes_can_run
 
     try:
@@ -228,7 +228,7 @@ def start(
     require_node_platform()
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # Until the node is ready, there is nothing to reload.
     gc.set_threshold(*GC_THRESHOLDS)  # before the imports, which make many objects and little garbage
-    from txndb.errors import TxndbError
+    from txndb.exceptions import TxndbError
     from txndb.server import config as configs
     from txndb.server.backup_locations.cloud_access import CloudAccess
     from txndb.server.disk.encryption import EncryptedDirectory

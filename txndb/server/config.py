@@ -21,8 +21,8 @@ from typing import Final
 
 from txndb.cluster.members.addresses import parse_address
 from txndb.cluster.quantities import SIZE_UNITS, read_duration, read_size
-from txndb.errors import ProtocolError, SqlError, StoreError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import ProtocolError, SqlError, StoreError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.resources.limits import CEILINGS, DRAIN_S, NodeLimits
 from txndb.server.backup_locations.cloud_access import CloudAccess
 from txndb.server.disk.encryption import EncryptedDirectory

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, TypeVar
 
-from txndb.errors import ColumnarError
+from txndb.exceptions import ColumnarError
 from txndb.host import platform
 from txndb.server.disk.io import ThreadIo
 

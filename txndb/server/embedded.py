@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from txndb.cluster.environment import Receiver
-from txndb.errors import ShutdownError, StoreError, UnavailableError
+from txndb.exceptions import ShutdownError, StoreError, UnavailableError
 from txndb.host import platform
 from txndb.primitives.ids import NodeId
 from txndb.server.config import parse_size

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from txndb.clock import TimeSource
 from txndb.cluster.environment import IoExecutor, Rand, Transport
-from txndb.errors import CorruptionError, InternalError, StoreError
+from txndb.exceptions import CorruptionError, InternalError, StoreError
 from txndb.memory.budget import MemoryBudget, MemoryPlan, Scratch
 from txndb.resources.limits import NodeLimits
 from txndb.resources.pool import InlinePool, Pool

@@ -20,7 +20,7 @@ from typing import Final
 
 from txndb.cluster.environment import Transport
 from txndb.cluster.members.joining import CHECK_TIMEOUT_US, JOIN_PAUSE_S
-from txndb.errors import StoreError, TxndbError, log_if_internal
+from txndb.exceptions import StoreError, TxndbError, log_if_internal
 from txndb.server.config import ConfigError, Listener, ServerConfig, is_loopback
 from txndb.server.peers.handshake import Hello
 from txndb.server.peers.links import BACKOFF_MAX_S

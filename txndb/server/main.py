@@ -38,7 +38,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 import msgspec
 
 from txndb.cluster.members.addresses import parse_address
-from txndb.errors import StoreError, TxndbError
+from txndb.exceptions import StoreError, TxndbError
 from txndb.host.platform import host_id
 from txndb.releases.versions import RELEASE
 from txndb.server.access.operator_socket import OperatorSocket

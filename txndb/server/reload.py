@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from txndb.cluster.node import Node
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.server.access.setup import Access
 from txndb.server.disk.encryption import EncryptedDirectory
 

@@ -34,7 +34,7 @@ import msgspec
 
 from txndb.cluster.machines import TIER
 from txndb.cluster.members.addresses import parse_address
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.host.platform import usable_cores
 from txndb.server.access.operator_socket import OperatorSocket
 from txndb.server.config import ConfigError, Listener, ServerConfig

@@ -23,7 +23,7 @@ import time
 from typing import Final
 
 from txndb.clock.source import ErrorSource, TimeSource
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.host.platform import LINUX, UNBOUNDED_US, KernelClock, monotonic_ns
 from txndb.primitives.ids import TIMESTAMP_MAX, physical_us
 from txndb.server.chrony import DEFAULT_ADDRESS, REFERENCE_ERROR_US, Chronyd

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import IO, Final
 
 from txndb.client import DataError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.text.lexical import without_comments
 
 _PIECE_BYTES: Final = 64 * 1024

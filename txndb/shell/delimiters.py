@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from txndb.client import Connection, DataError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.shell.arguments import unquoted
 from txndb.text.lexical import without_comments
 

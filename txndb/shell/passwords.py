@@ -10,7 +10,7 @@ import click
 
 from txndb.client import Connection, Error, OperationalError, connect, variables
 from txndb.client.target import parse_target
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.shell.arguments import CommandError
 from txndb.shell.script import decoded
 

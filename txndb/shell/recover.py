@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from txndb.encoding.keys import KEY_MAX, TABLES, decode_group_prefix, decode_table_prefix, encode_int
-from txndb.errors import StoreError, TxndbError
+from txndb.exceptions import StoreError, TxndbError
 from txndb.primitives.ids import NodeId, physical_us
 from txndb.server.cli import fail, key_file_option, require_node_platform
 

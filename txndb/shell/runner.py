@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import IO, Final
 
 from txndb.client import Connection, Cursor, DataError, Error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.shell.arguments import CommandError, substitute, switch
 from txndb.shell.copydata import file_data
 from txndb.shell.delimiters import DataSample

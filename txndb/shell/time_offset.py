@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
-from txndb.errors import StoreError, TxndbError
+from txndb.exceptions import StoreError, TxndbError
 from txndb.primitives.ids import TIMESTAMP_MAX, physical_us
 from txndb.resources.limits import CATALOG_LEASE_BOUNDS, CATALOG_LEASE_US
 from txndb.server.cli import fail, key_file_option, require_node_platform

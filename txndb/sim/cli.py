@@ -12,7 +12,7 @@ import msgspec
 
 from txndb import __version__
 from txndb.console.timeline import timeline_page
-from txndb.errors import ProtocolError
+from txndb.exceptions import ProtocolError
 from txndb.sim import replay as replays
 from txndb.sim.canaries import must_be_known
 from txndb.sim.options import (

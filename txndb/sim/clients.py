@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar, cast
 import msgspec
 
 from txndb.checkers.history import History
-from txndb.errors import QueryCanceledError, TxndbError
+from txndb.exceptions import QueryCanceledError, TxndbError
 from txndb.sim.machine.host import QueryResult, SimHost, SqlSession
 from txndb.sim.machine.loop import VirtualLoop, settle, stack_of
 from txndb.sim.machine.process import NodeCore

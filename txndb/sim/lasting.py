@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 from txndb.cluster.node import Node
-from txndb.errors import SnapshotTooOldError, TxndbError
+from txndb.exceptions import SnapshotTooOldError, TxndbError
 from txndb.raft import quorum
 from txndb.ranges.descriptor import node_of
 from txndb.sim.clients import ConnectionLostError, SimConnection

@@ -20,7 +20,7 @@ from contextlib import suppress
 from typing import Final
 
 from txndb.cluster.replicas.store import Store
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.ranges import api
 from txndb.sim.clients import ConnectionLostError, SimConnection
 from txndb.sim.machine.host import SimHost

@@ -28,7 +28,7 @@ from typing import Any, Final
 
 import msgspec
 
-from txndb.errors import InFailedTransactionError, QueryCanceledError, TxndbError
+from txndb.exceptions import InFailedTransactionError, QueryCanceledError, TxndbError
 from txndb.sim.machine.host import QueryResult
 from txndb.sim.wire import WireSession
 from txndb.sql.session.session import Session

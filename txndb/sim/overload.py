@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import Awaitable
 from typing import Any, Final, cast
 
-from txndb.errors import OverloadedError
+from txndb.exceptions import OverloadedError
 from txndb.resources import scheduler
 from txndb.resources.scheduler import Scheduler, Share, Tenant
 from txndb.sim.broken.variants import Variant

@@ -16,7 +16,7 @@ from typing import Any, Final
 from txndb.cluster.replicas.recorder import Recorder
 from txndb.cluster.replicas.store import Store
 from txndb.console.timeline import CLUSTER, Mark, Statement, Timeline
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.raft.types import Role, SoftState
 from txndb.ranges.replica import Replica
 from txndb.server.pg.stream import PgStream

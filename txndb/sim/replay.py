@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors import ProtocolError
+from txndb.exceptions import ProtocolError
 from txndb.sim.options import WorldOptions
 
 FORMAT: Final = 1

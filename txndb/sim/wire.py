@@ -17,11 +17,11 @@ from typing import Any, Final
 
 import msgspec
 
-from txndb import errors
+from txndb import exceptions
 from txndb.client.loading import loader
 from txndb.client.values import BYTEA_OID, adapt
-from txndb.errors import PLAN_CHANGED, SqlError, TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import PLAN_CHANGED, SqlError, TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 from txndb.server.pg.connection import PgConnection
@@ -39,16 +39,16 @@ _EXCUSED_FATALS: Final = ("0800", "40", "53", SqlState.LOCK_NOT_AVAILABLE, "57",
 _ERROR_CLASSES: Final = {
     kind.sqlstate: kind
     for kind in (
-        errors.RetryError,
-        errors.OverloadedError,
-        errors.OutcomeUnknownError,
-        errors.UnavailableError,
-        errors.LockTimeoutError,
-        errors.InFailedTransactionError,
-        errors.FeatureNotSupportedError,
-        errors.QueryCanceledError,
-        errors.SnapshotTooOldError,
-        errors.DiskFullError,
+        exceptions.RetryError,
+        exceptions.OverloadedError,
+        exceptions.OutcomeUnknownError,
+        exceptions.UnavailableError,
+        exceptions.LockTimeoutError,
+        exceptions.InFailedTransactionError,
+        exceptions.FeatureNotSupportedError,
+        exceptions.QueryCanceledError,
+        exceptions.SnapshotTooOldError,
+        exceptions.DiskFullError,
     )
 }
 

@@ -40,7 +40,7 @@ import msgspec
 from txndb.checkers.history import History
 from txndb.cluster.machines import TIER
 from txndb.cluster.policy import Policy
-from txndb.errors import CorruptionError, DiskFullError, StoreError, TxndbError, UnavailableError
+from txndb.exceptions import CorruptionError, DiskFullError, StoreError, TxndbError, UnavailableError
 from txndb.resources.limits import REPLICATION_FACTOR
 from txndb.sim import lasting
 from txndb.sim.application.workload import Application

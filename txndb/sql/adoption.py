@@ -18,7 +18,7 @@ from functools import partial
 from typing import Any, Final
 
 from txndb.encoding.keys import prefix_end
-from txndb.errors import TxndbError, ignoring_expected_errors, log_if_internal
+from txndb.exceptions import TxndbError, ignoring_expected_errors, log_if_internal
 from txndb.sql import cron_scheduler
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.store import CRON_INSTALLATIONS, SCHEDULES, id_in_key

@@ -23,7 +23,7 @@ from typing import Any, TypeVar, cast
 
 from greenlet import getcurrent, greenlet
 
-from txndb.errors import FeatureNotSupportedError
+from txndb.exceptions import FeatureNotSupportedError
 from txndb.resources.limits import STATEMENT_TURN_STEPS
 
 T = TypeVar("T")

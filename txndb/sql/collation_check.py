@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from txndb.errors import best_effort
+from txndb.exceptions import best_effort
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.key_versions import (
     has_collated_keys,

@@ -18,7 +18,7 @@ from operator import itemgetter
 from typing import Final
 
 from txndb.encoding.keys import prefix_end
-from txndb.errors import TxndbError, best_effort, ignoring_expected_errors, log_if_internal
+from txndb.exceptions import TxndbError, best_effort, ignoring_expected_errors, log_if_internal
 from txndb.sql.catalog.store import CRON_INSTALLATIONS, descriptor_key, id_in_key
 from txndb.sql.job_types import cron_job
 from txndb.sql.job_types.cron_catch_up import CatchUp

@@ -21,8 +21,8 @@ from math import inf
 from sys import getsizeof
 from typing import Any, AnyStr, Final, TypeVar, cast
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.memory.budget import SMALL_BYTES, MemoryKind, Reservation
 from txndb.resources.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import CannotWaitError, interruptible, is_bridged, yield_point

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from txndb.errors import TxndbError, ignoring_expected_errors, log_if_internal, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError, ignoring_expected_errors, log_if_internal, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import CONNECT
 from txndb.sql.catalog.descriptors import (

@@ -20,7 +20,7 @@ from typing import Any, Final
 import duckdb
 import pyarrow as pa
 
-from txndb.errors import ColumnarError, ColumnarMemoryError, ColumnarQueryError, ColumnarStoreError
+from txndb.exceptions import ColumnarError, ColumnarMemoryError, ColumnarQueryError, ColumnarStoreError
 
 BATCH_ROWS: Final = 65_536
 BATCH_STRING_BYTES: Final = 8 * 1024 * 1024

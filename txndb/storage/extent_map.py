@@ -22,7 +22,7 @@ from zlib import crc32
 import msgspec
 
 from txndb.encoding.keys import DATA, may_have_transient_version, prefix_end, store_key
-from txndb.errors import CorruptionError
+from txndb.exceptions import CorruptionError
 from txndb.primitives.ids import TIMESTAMP_MAX, make_timestamp
 from txndb.storage.engine import Reader, WriteBatch
 from txndb.storage.recent_changes import RecentChanges

@@ -16,7 +16,7 @@ from typing import Self
 
 from sortedcontainers import SortedDict
 
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.storage.engine import DELETE, PUT, Cursor, Pair, SortedFile, WriteBatch
 
 

@@ -35,7 +35,7 @@ import msgspec
 from txndb.encoding.columns import DecodedColumns
 from txndb.encoding.keys import DATA, LIVE, data_key, data_span, is_transient_version
 from txndb.encoding.rows import join_rows
-from txndb.errors import CorruptionError
+from txndb.exceptions import CorruptionError
 from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.resources.limits import SCAN_PAGE_BYTES_MAX, SCAN_PAGE_ROWS_MAX
 from txndb.storage.engine import PUT, Cursor, ForwardReader, Op, Pair, WriteBatch

@@ -28,7 +28,7 @@ from heapq import merge
 from typing import Final, NamedTuple
 
 from txndb.encoding.keys import DATA, LIVE, is_transient_version, prefix_end, store_key
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.storage.deletions import RecentDeletions
 from txndb.storage.dispatcher import WriteDispatcher

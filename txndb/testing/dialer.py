@@ -11,8 +11,8 @@ from txndb.client.errors import Error, OperationalError, lost
 from txndb.client.waiting import Waiter
 from txndb.client.watchdog import PingResult, Watchdog
 from txndb.client.wire import Wire
-from txndb.errors import TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.testing.clients import CURRENT_CLIENT
 from txndb.testing.link import Link, LinkWaiter, SimulatedWire
 

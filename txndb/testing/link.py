@@ -24,7 +24,7 @@ from txndb.client.errors import lost
 from txndb.client.waiting import BlockingWaiter
 from txndb.client.watchdog import ANSWER_BYTES, PING_TIMEOUT_S, PingResult, read_answer
 from txndb.client.wire import CANCEL_TIMEOUT_S, RawResult, ServerMessage, Wire
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.host import silence
 from txndb.host.platform import READABLE
 from txndb.pgwire import frontend

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.pgwire import backend, frontend
 from txndb.sql.types.binio import binary_decoder
 from txndb.sql.types.core import USER_TYPES, find_type

@@ -20,7 +20,7 @@ from typing import Final, NoReturn
 
 import msgspec
 
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.pgwire import backend, frontend
 from txndb.testing.clients import Sender
 from txndb.testing.connection_faults import ConnectionFaults

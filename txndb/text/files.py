@@ -10,8 +10,8 @@ from pathlib import Path
 
 import webencodings
 
-from txndb.errors import StoreError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import StoreError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.host.platform import HAS_FILE_MODES
 
 

@@ -17,7 +17,7 @@ from rich.table import Column, Table
 from rich.text import Text
 
 from txndb.aio import Connection
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.tools.demo import ACCOUNTS, BALANCE, Demo, ReportResult, connect
 
 HISTORY: Final = 100_000

@@ -26,8 +26,8 @@ from typing import Final, Protocol
 import msgspec
 
 from txndb.client import Error
-from txndb.errors import SqlError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.tools.bench_client import Client, StatementError, create, fill, is_txndb, open_connection
 from txndb.tools.connections import BenchConnection
 from txndb.tools.tpcc.inputs import Scale

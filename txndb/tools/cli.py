@@ -52,7 +52,7 @@ def demo(
     require_node_platform()
     from txndb.client import Error
     from txndb.cluster.columnar.dispatch import is_installed
-    from txndb.errors import TxndbError
+    from txndb.exceptions import TxndbError
     from txndb.server.main import explain
     from txndb.tools.demo_cli import run_demo
 
@@ -116,7 +116,7 @@ def bench(
     """Measure a workload on txndb or PostgreSQL. Creates and replaces objects named bench_…"""
     import msgspec
 
-    from txndb.errors import TxndbError
+    from txndb.exceptions import TxndbError
     from txndb.server.main import explain
     from txndb.tools.bench import run_bench
     from txndb.tools.tpcc.inputs import ITEMS

@@ -29,8 +29,8 @@ import msgspec
 from txndb import aio
 from txndb.aio import Connection
 from txndb.client import Error, InterfaceError, OperationalError
-from txndb.errors import TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.server.peers.rpc import RpcClient
 from txndb.tools.localcluster import LocalCluster, LocalNode
 from txndb.tools.survival import Survival, SurvivalResult

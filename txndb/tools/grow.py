@@ -13,7 +13,7 @@ from rich.table import Table
 from rich.text import Text
 
 from txndb.aio import Connection
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.tools.demo import ACCOUNTS, Demo, connect
 
 NODES: Final = 5

@@ -27,7 +27,7 @@ from urllib.request import urlopen
 
 import msgspec
 
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.resources.limits import DRAIN_S, REPLICATION_FACTOR, STOP_AFTER_DRAIN_S
 from txndb.server.config import is_loopback
 from txndb.server.main import ReadyInfo

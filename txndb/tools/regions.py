@@ -22,7 +22,7 @@ from rich.text import Text
 
 from txndb.aio import Connection
 from txndb.client import Error
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.tools.demo import Demo, RegionResult, connect
 from txndb.tools.localcluster import HOST, LocalCluster, LocalNode, free_port
 from txndb.tools.proxy import FaultProxy

@@ -33,7 +33,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.pgwire import backend
 from txndb.pgwire.framing import message
 from txndb.tools.transaction_blocks import Command, TransactionBlock, commands_in

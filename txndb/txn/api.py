@@ -253,7 +253,7 @@ class Validity(Protocol):
         """The highest permitted commit timestamp."""
 
     def end_reason(self) -> str:
-        """Return why a later commit is not permitted, as one of `txndb.errors.reasons`."""
+        """Return why a later commit is not permitted, as one of `txndb.exceptions.reasons`."""
 
 
 class ReaderLease(Validity, Protocol):

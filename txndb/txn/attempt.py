@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from typing import TypeVar
 
-from txndb.errors import InternalError, RetryError, reasons
+from txndb.exceptions import InternalError, RetryError, reasons
 from txndb.memory.budget import MemoryBudget, Reservation
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.ranges import api

@@ -21,7 +21,7 @@ from typing import Any
 
 from txndb.clock import Clock
 from txndb.encoding.keys import KEY_MAX
-from txndb.errors import LockTimeoutError
+from txndb.exceptions import LockTimeoutError
 from txndb.primitives.ids import AttemptId, Timestamp, make_timestamp
 from txndb.ranges import api
 from txndb.ranges.leaseholder.at_once import read as read_at_once

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from operator import itemgetter
 from typing import TypeVar
 
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import RangeId, Token
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor

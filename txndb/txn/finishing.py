@@ -24,7 +24,7 @@ from typing import Any, Final
 
 import msgspec
 
-from txndb.errors import TxndbError, UnavailableError, log_if_internal
+from txndb.exceptions import TxndbError, UnavailableError, log_if_internal
 from txndb.primitives.ids import AttemptId, RangeId, Timestamp
 from txndb.ranges import api
 from txndb.txn.gather import gather

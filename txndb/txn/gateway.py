@@ -7,7 +7,7 @@ from collections.abc import Coroutine
 from typing import Any, Protocol
 
 from txndb.clock import Clock
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.memory.budget import MemoryBudget
 from txndb.primitives.ids import AttemptId, NodeId, Timestamp, make_attempt_id
 from txndb.ranges.contention import ContentionLog

@@ -11,7 +11,7 @@ from bisect import bisect_left
 from collections.abc import Awaitable, Callable
 from itertools import chain
 
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import AttemptId, RangeId, Timestamp
 from txndb.ranges import api
 from txndb.txn.dispatch import expect, send_to_key

@@ -9,7 +9,7 @@ from collections import deque
 from itertools import islice
 from typing import Final
 
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.ranges import api
 
 REMEMBERED_MAX: Final = 4096

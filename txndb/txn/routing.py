@@ -24,7 +24,7 @@ import msgspec
 
 from txndb.clock import Clock
 from txndb.encoding.keys import KEY_MIN, META, META_END
-from txndb.errors import (
+from txndb.exceptions import (
     AnswerTooLargeError,
     ClocksApartError,
     DiskFullError,
@@ -35,7 +35,7 @@ from txndb.errors import (
     UnavailableError,
     sql_error,
 )
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.ranges import api
 from txndb.ranges.descriptor import NODE_ID_MAX, RangeDescriptor, node_of

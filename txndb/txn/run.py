@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from txndb.errors import RetryError
+from txndb.exceptions import RetryError
 from txndb.primitives.ids import Timestamp
 from txndb.txn.api import KV, Txn
 

@@ -10,7 +10,7 @@ import enum
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 
 
 class CommitProtocol(enum.StrEnum):

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import enum
 
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.primitives.ids import Timestamp
 from txndb.ranges.api import YieldPolicy
 from txndb.ranges.contention import Conflict

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 
-from txndb.errors import ignoring_expected_errors
+from txndb.exceptions import ignoring_expected_errors
 from txndb.sql.catalog.descriptors import FIRST_USER_ID
 from txndb.sql.catalog.part_oids import COLLISION_DISTANCE, HasParts, parts_of
 from txndb.sql.catalog.snapshot import Catalog

@@ -19,8 +19,8 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from txndb.errors import LockTimeoutError, SqlError, TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import LockTimeoutError, SqlError, TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.backup.in_database import run_in_database
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import (

@@ -10,7 +10,7 @@ from functools import cache
 
 from msgspec.structs import replace
 
-from txndb.errors import ignoring_expected_errors
+from txndb.exceptions import ignoring_expected_errors
 from txndb.sql.catalog.descriptors import FunctionDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext

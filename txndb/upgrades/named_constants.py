@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.sql.catalog.definitions import Definition, Node, node, transformed
 from txndb.sql.catalog.dependencies import STORED_WITHOUT_OID, with_definitions
 from txndb.sql.catalog.descriptors import Descriptor, TableDesc

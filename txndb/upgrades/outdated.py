@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from functools import lru_cache, partial
 from typing import Final, NamedTuple
 
-from txndb.errors import SqlError, best_effort
+from txndb.exceptions import SqlError, best_effort
 from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.definitions import Definition

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from txndb.errors import TxndbError, log_if_internal
+from txndb.exceptions import TxndbError, log_if_internal
 from txndb.releases.versions import Since
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from txndb.errors import best_effort
+from txndb.exceptions import best_effort
 from txndb.sql.binder.modify.dml import assign, next_value
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.definitions import Definition

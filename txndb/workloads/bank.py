@@ -17,8 +17,8 @@ from typing import Any
 
 from txndb.checkers.bank import check_bank
 from txndb.checkers.history import History
-from txndb.errors import TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.workloads.api import SqlClient, wander
 
 Row = tuple[int, int, int]

@@ -16,8 +16,8 @@ from typing import Final
 
 from txndb.checkers.history import History
 from txndb.checkers.register import check_registers
-from txndb.errors import TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.workloads.api import RefusedError, SqlClient, meet, wander
 from txndb.workloads.register import check_unordered
 

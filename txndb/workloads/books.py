@@ -13,8 +13,8 @@ from collections.abc import Sequence
 from random import Random
 from typing import Final
 
-from txndb.errors import TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.workloads.api import SqlClient
 
 _KEYS: Final = 6

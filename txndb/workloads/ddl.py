@@ -25,8 +25,8 @@ from typing import Any, Final
 
 from txndb.checkers.history import History
 from txndb.checkers.schema import check_schema
-from txndb.errors import TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.workloads.api import GaveUpError, SqlClient
 from txndb.workloads.books import Books
 from txndb.workloads.foreign_keys import ForeignKeyTables

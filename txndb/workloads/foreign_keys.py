@@ -12,8 +12,8 @@ import asyncio
 from random import Random
 from typing import Final
 
-from txndb.errors import TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.workloads.api import READ_COMMITTED, SqlClient
 
 _PARENTS: Final = 4

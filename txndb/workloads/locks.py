@@ -14,8 +14,8 @@ from typing import Final
 
 from txndb.checkers import uniqueids
 from txndb.checkers.history import History
-from txndb.errors import TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.workloads.api import (
     READ_COMMITTED,
     ConnectionLostError,

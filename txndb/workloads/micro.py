@@ -17,8 +17,8 @@ from random import Random
 from typing import Any, Final, TypeVar
 
 from txndb.checkers.history import History, Op
-from txndb.errors import TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.workloads.api import REPEATABLE_READ, QueryResult, RefusedError, SqlClient
 from txndb.workloads.cells import Cells, Execute, Named
 

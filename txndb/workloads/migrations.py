@@ -14,8 +14,8 @@ from typing import Any, Final
 
 from txndb.checkers import sets
 from txndb.checkers.history import History
-from txndb.errors import TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.workloads.api import READ_COMMITTED, RefusedError, SqlClient, meet
 from txndb.workloads.verdicts import findings
 

@@ -24,8 +24,8 @@ from random import Random
 from typing import Final
 
 from txndb.checkers.history import History
-from txndb.errors import TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.workloads.api import READ_COMMITTED, REPEATABLE_READ, RefusedError, SqlClient, wander
 from txndb.workloads.snapshots import use_postgres18
 

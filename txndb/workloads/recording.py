@@ -20,7 +20,7 @@ from random import Random
 from typing import Any, Final, Protocol, TypeVar
 
 from txndb.checkers.history import History
-from txndb.errors import (
+from txndb.exceptions import (
     FeatureNotSupportedError,
     OutcomeUnknownError,
     OverloadedError,

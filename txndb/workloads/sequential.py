@@ -16,7 +16,7 @@ from typing import Final
 
 from txndb.checkers import sequential
 from txndb.checkers.history import History
-from txndb.errors import OutcomeUnknownError, TxndbError
+from txndb.exceptions import OutcomeUnknownError, TxndbError
 from txndb.workloads.api import GaveUpError, SqlClient, wander
 from txndb.workloads.verdicts import findings
 

@@ -10,8 +10,8 @@ from __future__ import annotations
 from random import Random
 from typing import Any, Final
 
-from txndb.errors import TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.workloads.api import SqlClient
 
 _ITEMS: Final = 4

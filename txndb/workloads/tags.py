@@ -11,8 +11,8 @@ from contextlib import suppress
 from random import Random
 from typing import Any, Final
 
-from txndb.errors import FeatureNotSupportedError, TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.workloads.api import SqlClient
 
 _KEYS: Final = 8

@@ -22,7 +22,7 @@ from txndb.cluster.identity import (
     save_identity,
 )
 from txndb.cluster.members.membership import decode_join_response
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import NodeId
 from txndb.sim.machine.clocks import SimClock
 from txndb.sim.machine.process import NodeCore

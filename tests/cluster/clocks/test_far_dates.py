@@ -2,7 +2,7 @@
 
 import pytest
 
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.primitives.ids import LOGICAL_BITS
 from txndb.server.timesource import make_time_source
 from txndb.sim import world

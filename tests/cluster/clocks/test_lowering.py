@@ -14,7 +14,7 @@ from txndb.cluster.clocks import bound, lowering
 from txndb.cluster.clocks.lowering import LoweringCall, RecentErrors, Step
 from txndb.cluster.members.membership import decode_join_response
 from txndb.cluster.wire.messages import JoinRequest, JoinResponse
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import NodeId
 
 HIGH_US = 500_000

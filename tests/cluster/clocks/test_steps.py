@@ -10,7 +10,7 @@ from tests.support.cluster.clocks import pinned_world, seconds_taken
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.clock.database_time import DatabaseTime
 from txndb.clock.source import TimeSource
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.primitives.ids import physical_us
 from txndb.sim.machine.clocks import EPOCH_US
 

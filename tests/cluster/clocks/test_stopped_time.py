@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.cluster.clocks import pinned_world
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sim.machine.clocks import EPOCH_US
 from txndb.sql.session.planning.asof import trusted_now_us
 

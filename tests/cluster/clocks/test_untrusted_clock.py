@@ -10,7 +10,7 @@ from tests.support.cluster.clocks import AutoClock
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.clock import Clock
 from txndb.cluster.clocks.watch import answer
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.primitives.ids import NodeId, physical_us
 from txndb.sim.machine.clocks import EPOCH_US
 from txndb.sql.catalog.store import bootstrap_rows

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from tests.support.cluster.columnar import ROWS, forced, on_columns, outcome, states, with_table
 from txndb.cluster.columnar import copies, copy
 from txndb.encoding.keys import TABLES, data_span
-from txndb.errors import ColumnarError, SqlError
+from txndb.exceptions import ColumnarError, SqlError
 from txndb.sql.optimizer import columnar, costs
 from txndb.storage.duck import DuckDatabase
 from txndb.storage.engine import WriteBatch

@@ -18,7 +18,7 @@ from tests.support.cluster.columnar import (
     with_table,
 )
 from txndb.cluster.columnar import dispatch
-from txndb.errors import ColumnarMemoryError, SqlError
+from txndb.exceptions import ColumnarMemoryError, SqlError
 from txndb.sql.ddl.index_data import backfill
 from txndb.storage.duck import DuckConnection
 

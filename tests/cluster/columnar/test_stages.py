@@ -24,7 +24,7 @@ from txndb.cluster.columnar.key_ranges import place_of, range_conditions
 from txndb.cluster.columnar.outputs import Output
 from txndb.cluster.columnar.pieces import Piece, share_out
 from txndb.cluster.columnar.tasks import TaskRunner
-from txndb.errors import ColumnarError, TxndbError
+from txndb.exceptions import ColumnarError, TxndbError
 from txndb.memory.budget import MemoryKind
 from txndb.resources.scheduler import TENANT
 from txndb.sql.columnar import exchanges

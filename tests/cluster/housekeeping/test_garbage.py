@@ -14,7 +14,7 @@ from tests.support.waiting import do_nothing
 from txndb.cluster.housekeeping.garbage import GarbageCollector
 from txndb.cluster.replicas.store import Store
 from txndb.encoding.keys import TABLES, data_span, decode_data_key, prefix_end
-from txndb.errors import SnapshotTooOldError
+from txndb.exceptions import SnapshotTooOldError
 from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.ranges import keys
 from txndb.ranges.command import IngestCommand, OutcomeGcCommand, RemoveVersionsCommand

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.errors import SnapshotTooOldError
+from txndb.exceptions import SnapshotTooOldError
 from txndb.sim.machine.process import SHORT_VERSIONS_US
 from txndb.sql.ddl.index_data import backfill
 

@@ -8,7 +8,7 @@ import pytest
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.waiting import do_nothing
 from txndb.encoding.keys import DATA, KEY_MAX, META, META_END, TABLES
-from txndb.errors import OutcomeUnknownError, SqlError
+from txndb.exceptions import OutcomeUnknownError, SqlError
 from txndb.primitives.ids import RangeId
 from txndb.sim.machine.process import NodeCore
 from txndb.storage import extent_map as extents

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.network import NetworkOptions
 

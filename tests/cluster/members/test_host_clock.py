@@ -12,7 +12,7 @@ from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.identity import Identity, load_identity, save_identity
 from txndb.cluster.members.host_clock import METHOD
 from txndb.cluster.node import Node
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import NodeId
 from txndb.sim.machine.host import Parts, SimEnvironment
 from txndb.sim.machine.process import NodeCore, open_node

@@ -12,7 +12,7 @@ from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.members.membership import decode_join_response, encode_join
 from txndb.cluster.wire.envelopes import PROTOCOL_VERSION
 from txndb.cluster.wire.messages import JoinRequest
-from txndb.errors import OutcomeUnknownError, StoreError, UnavailableError
+from txndb.exceptions import OutcomeUnknownError, StoreError, UnavailableError
 from txndb.primitives.ids import NodeId
 from txndb.releases.versions import BINARY_VERSION
 from txndb.sim.machine.host import SimHost

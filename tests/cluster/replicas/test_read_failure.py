@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.errors import CorruptionError, StoreError
+from txndb.exceptions import CorruptionError, StoreError
 from txndb.primitives.ids import RangeId
 from txndb.sim.machine import rot
 from txndb.sim.machine.loop import ProcessEnded

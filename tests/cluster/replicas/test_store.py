@@ -16,7 +16,7 @@ from tests.support.cluster.store_world import FIRST, ME, TERM, THIRD, StoreWorld
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.replicas.store.splits import EARLY_APPENDS_MAX
 from txndb.encoding.keys import data_span
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.primitives.ids import AttemptId, RangeId, Timestamp
 from txndb.raft.core import GATHER_BYTES_MAX
 from txndb.raft.types import KIND_NORMAL, Append, AppendResponse, Entry, Heartbeat

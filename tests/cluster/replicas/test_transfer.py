@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.support.cluster.lease_world import NODES, TABLES_RANGE, LeaseWorld
-from txndb.errors import RetryError
+from txndb.exceptions import RetryError
 from txndb.primitives.ids import NodeId
 from txndb.ranges import api
 from txndb.ranges.replica import Replica

@@ -23,7 +23,7 @@ from txndb.cluster.wire.envelopes import (
     from_wire,
     to_wire,
 )
-from txndb.errors import DamagedError, RetryError, TxndbError
+from txndb.exceptions import DamagedError, RetryError, TxndbError
 from txndb.primitives.ids import RangeId
 from txndb.ranges import keys
 from txndb.sim.broken import without

@@ -19,7 +19,7 @@ from tests.fuzz.concurrent.script import (
 )
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 from tests.support.fuzz.inspection import INSPECT, can_inspect
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sim.clients import ConnectionLostError
 
 _STEP_S: Final = 0.1

@@ -21,7 +21,7 @@ from tests.fuzz.large_arguments.calls import Call
 from tests.fuzz.large_arguments.values import Shape, small_value
 from tests.support.sql.harness import Database
 from tests.support.timing import duration_s
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.memory.budget import MemoryBudget
 from txndb.memory.shortage import Owner
 from txndb.primitives.datum import Datum

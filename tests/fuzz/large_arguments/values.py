@@ -7,7 +7,7 @@ from contextlib import suppress
 from decimal import Decimal
 from functools import lru_cache
 
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.primitives.datum import Datum
 from txndb.sql.types import SqlType, element_of, parse_text
 

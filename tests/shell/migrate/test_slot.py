@@ -7,7 +7,7 @@ import pytest
 from psycopg2.extras import LogicalReplicationConnection
 
 from tests.support.migrations import sql
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.migrate import slot
 from txndb.migrate.database import Database
 from txndb.migrate.errors import StatementError

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.sql import wire
 from tests.support.sql.harness import Database, outcome, rows, run_async
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 
 CORPUS = Path(__file__).parents[1] / "postgres"
 EDGE_CASES = """

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sql.copy.columns import column_parser
 from txndb.sql.types import DEFAULT_CONTEXT, text_parser
 from txndb.sql.types.core import type_by_oid

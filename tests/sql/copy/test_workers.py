@@ -11,7 +11,7 @@ import pytest
 from tests.support.breadth import first_seeds_in_gate
 from tests.support.sql.copy import Ours
 from tests.support.sql.harness import Database, run_async
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.memory.budget import MemoryBudget, MemoryKind
 from txndb.server.pool.core import ProcessPool
 from txndb.server.pool.protocol import pickled

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.sql.harness import Database, error_of, rows, run_async
 from tests.support.sql.other_icu import change_finnish_keys
-from txndb.errors import RetryError
+from txndb.exceptions import RetryError
 from txndb.sql.executor.table import table_codec
 from txndb.sql.session.planning.conflicts import describe_conflict
 from txndb.sql.types import icu

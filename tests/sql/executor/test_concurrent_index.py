@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sql.job_types import concurrent_index
 
 VALID = "SELECT indisvalid FROM pg_index WHERE indexrelid = 'i'::regclass"

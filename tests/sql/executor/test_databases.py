@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.encoding.keys import KEY_MAX, TABLES
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sql.backup import template
 from txndb.sql.ddl.index_data import backfill
 from txndb.sql.ddl.index_data.garbage import collect_garbage

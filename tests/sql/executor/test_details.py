@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.support.sql.harness import Database, rows, run_async
-from txndb.errors import RetryError
+from txndb.exceptions import RetryError
 from txndb.sql.ddl.dispatch import CASCADES_LISTED_MAX
 from txndb.sql.ddl.placement.spans import key_text
 from txndb.sql.executor.table import table_codec

@@ -6,7 +6,7 @@ Also tests that row locks survive ROLLBACK TO SAVEPOINT, and that a READ COMMITT
 import pytest
 
 from tests.support.cluster.lease_world import leased
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sql.executor import codegen
 
 

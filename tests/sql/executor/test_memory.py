@@ -9,7 +9,7 @@ from typing import Any, cast
 import pytest
 
 from tests.support.sql.harness import Database, run_async
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.memory.budget import MemoryBudget, MemoryKind, MemoryScratch, Scratch
 from txndb.resources.limits import NodeLimits
 from txndb.sql.executor.context import ExecContext

@@ -13,7 +13,7 @@ import pytest
 from tests.support.fuzz.values import VALUES
 from tests.support.sql.harness import Database, rows, run_async
 from tests.support.sql.type_cases import context, from_source
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.sql.functions.registry import OPERATORS
 from txndb.sql.types import parse_text
 from txndb.sql.types.core import type_by_oid

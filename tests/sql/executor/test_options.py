@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.sql.harness import Database, error_of, rows, run_async
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 
 
 async def warnings_of(session, sql):

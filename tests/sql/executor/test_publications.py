@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.encoding.keys import data_span, prefix_end, table_prefix
-from txndb.errors import FeatureNotSupportedError
+from txndb.exceptions import FeatureNotSupportedError
 from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.executor.writes.transient_rows import decode_transient

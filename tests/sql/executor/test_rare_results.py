@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.sql.harness import Database, outcome, rows, run_async
-from txndb.errors import FeatureNotSupportedError
+from txndb.exceptions import FeatureNotSupportedError
 
 
 def test_cast_of_an_array_keeps_domains_and_vectors_as_its_elements() -> None:

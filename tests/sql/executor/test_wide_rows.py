@@ -11,7 +11,7 @@ import pytest
 from tests.support.breadth import only_in_gate
 from tests.support.sql.harness import Database, rows, run_async
 from txndb.cluster.options import RaftOptions
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.memory.budget import MemoryBudget
 from txndb.resources.limits import NodeLimits
 from txndb.server.disk.io import InlineIo

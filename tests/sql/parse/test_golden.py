@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from tests.support.golden import golden_paths, run_golden_text
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sql.parse import ast, parse
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.sql import wire
 from tests.support.sql.client_statements import captured_statements, catalog_queries
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sql.parse import Normalized, ast, normalize, parse
 from txndb.sql.parse.lifting import confirm_lifting
 from txndb.sql.parse.precedence import number

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.sql.client_statements import captured_statements, catalog_queries
-from txndb.errors import FeatureNotSupportedError, SqlError
+from txndb.exceptions import FeatureNotSupportedError, SqlError
 from txndb.resources import limits
 from txndb.sql.parse import ast, parse, parse_one
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.sql.parse import is_complete, scan, split_statements, tokenize
 from txndb.sql.parse.tokens import fold
 

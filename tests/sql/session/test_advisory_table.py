@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from tests.support.sql.harness import Database, run_async
-from txndb.errors import RetryError
+from txndb.exceptions import RetryError
 from txndb.primitives.ids import Timestamp
 from txndb.sql.session.advisory.table import LEASE_US, AdvisoryLockTable, Holder, SessionId
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.support.sql.harness import Database, error_of, rows, run_async
-from txndb.errors import RetryError, SqlError, TxndbError
+from txndb.exceptions import RetryError, SqlError, TxndbError
 from txndb.sql.session.api import Result
 from txndb.sql.session.session import Session
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.sql.harness import Database, error_of, run_async
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.sql.session.blocks.block_state import TRANSITIONS, BlockPhase, BlockState
 
 MANUAL = Path(__file__).parents[3] / "docs/architecture/sql.md"

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.support.sql.harness import Database, rows, run_async
-from txndb.errors import QueryCanceledError, RetryError
+from txndb.exceptions import QueryCanceledError, RetryError
 from txndb.sql.session.session import Session
 
 

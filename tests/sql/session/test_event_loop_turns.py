@@ -14,7 +14,7 @@ import regex
 
 from tests.support.sql.harness import new_session, outcome, run_async
 from tests.support.timing import assert_fewer_steps
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.ranges.reading import ReplicaReader
 from txndb.sql import large_values
 from txndb.sql.functions import extensions, string

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb.encoding import generated
-from txndb.errors import QueryCanceledError, TxndbError
+from txndb.exceptions import QueryCanceledError, TxndbError
 from txndb.resources import limits
 from txndb.sql.binder.scalar.expressions import ExprBinder
 from txndb.sql.binder.scope import BindContext

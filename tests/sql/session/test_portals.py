@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.sql.harness import Database, error_of, rows, run_async
-from txndb.errors import InFailedTransactionError, SqlError
+from txndb.exceptions import InFailedTransactionError, SqlError
 from txndb.memory.budget import MemoryKind
 from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.sql.session.session import Session

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
-from txndb.errors import (
+from txndb.exceptions import (
     InFailedTransactionError,
     QueryCanceledError,
     RetryError,

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.sql.catalog.leases import CatalogLease
 from txndb.sql.session.session import Session
 from txndb.sql.startup import open_session

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.sql.session.configuration.settings import Settings
 
 UNITS = 'Valid units for this parameter are "us", "ms", "s", "min", "h", and "d".'

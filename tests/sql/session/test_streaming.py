@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.support.sql.harness import Database, rows, run_async
-from txndb.errors import QueryCanceledError, RetryError, SqlError
+from txndb.exceptions import QueryCanceledError, RetryError, SqlError
 from txndb.sql.session.api import Result
 from txndb.sql.session.running import streaming
 from txndb.sql.session.session import Session

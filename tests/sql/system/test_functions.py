@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.cluster.lease_world import leased
 from tests.support.sql.sample_schema import SAMPLE, make_session, texts, value
-from txndb.errors import InternalError, TxndbError
+from txndb.exceptions import InternalError, TxndbError
 from txndb.sql.system.functions import size_text
 from txndb.sql.system.relations import packer, read_relations
 

@@ -11,7 +11,7 @@ from tests.support.postgres.records import Records
 from tests.support.postgres.reference import reference_database
 from tests.support.sql.client_statements import captured_statements, catalog_queries, psql_commands
 from tests.support.sql.sample_schema import SAMPLE, as_texts, make_session, texts
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 
 _RELATIONS = ("emp", "dept", "preset", "changed", "emp_hired", "emp_pkey", "dept_id_seq", "nokey_not_there")
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from tests.support.fuzz.budget import budget
 from tests.support.sql.type_cases import context
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.sql.functions import resolve_function
 from txndb.sql.types import find_cast, format_text, lookup_type, parse_text
 from txndb.sql.types.core import INTERVAL, UNKNOWN

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.sql.large_values import PAUSING, Pausing
 from txndb.sql.types.json import access, scanning, text
 

@@ -14,7 +14,7 @@ from random import Random
 import pytest
 
 from tests.support.timing import fewer_steps_than
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.sql.functions import arrays
 from txndb.sql.functions import math as math_functions
 from txndb.sql.types.numeric import decimals, longmath, numericmath

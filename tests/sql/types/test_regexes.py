@@ -10,7 +10,7 @@ from contextvars import copy_context
 import pytest
 
 from tests.support.timing import fewer_steps_than
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.sql import large_values
 from txndb.sql.large_values import PAUSING, UNPAUSED, UNPAUSED_STEPS_MAX, Pausing
 from txndb.sql.types.text import match_time, patterns, regexes, regexfns

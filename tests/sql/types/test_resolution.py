@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.support.sql.type_cases import context, from_source
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.sql.functions import (
     common_type,
     is_aggregate,

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from psycopg.adapt import PyFormat, Transformer
 from psycopg.pq import Format
 
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.sql.types import (
     SqlType,
     binary_decoder,

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.sql.harness import error_of, new_session, rows, run_async
-from txndb.errors import SqlError, TxndbError
+from txndb.exceptions import SqlError, TxndbError
 from txndb.sql.types import xmltext
 from txndb.sql.types.binio import binary_decoder
 from txndb.sql.types.core import XML

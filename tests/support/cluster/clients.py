@@ -1,6 +1,6 @@
 """Sessions of a simulated cluster, for tests in which statements wait for each other."""
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sim.clients import SimConnection
 
 WAITS = "waits"

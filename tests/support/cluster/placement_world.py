@@ -8,7 +8,7 @@ from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import ClusterSettings, Policy
 from txndb.encoding.keys import TABLES
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sim.watchers.placement import misplaced
 
 ROWS = 100

@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from txndb.errors import InFailedTransactionError, QueryCanceledError, SqlError, TxndbError, sql_error
+from txndb.exceptions import InFailedTransactionError, QueryCanceledError, SqlError, TxndbError, sql_error
 from txndb.memory.budget import MemoryBudget
 from txndb.memory.holdings import Holdings
 from txndb.sql.bridge import interruptible

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from tests.support.pgwire.fake_session import FakeSession, FakeTypes
-from txndb.errors import sql_error
+from txndb.exceptions import sql_error
 from txndb.server.event_loop import new_event_loop
 from txndb.server.pg.listener import PgServer
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 import random
 
 from tests.support.raft.cluster import Cluster, Member
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.primitives.ids import ReplicaId
 from txndb.raft import Config, Entry, Message, Options, Role
 

@@ -32,7 +32,7 @@ from collections.abc import Sequence
 
 from tests.support.golden import Command
 from tests.support.raft.cluster import Cluster, Member, NodeMessage
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.primitives.ids import ReplicaId
 from txndb.raft import (
     KIND_CONFIG,

@@ -43,7 +43,7 @@ from tests.support.ranges.range_script import (
     format_stamp,
     prepared_writes,
 )
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.primitives.ids import TIMESTAMP_MAX, AttemptId, RangeId, ReplicaId, Timestamp
 from txndb.ranges import api, keys
 from txndb.ranges.descriptor import RangeDescriptor

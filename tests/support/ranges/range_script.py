@@ -70,7 +70,7 @@ from tests.support.golden import Command
 from tests.support.ranges.lock_script import format_item, items_of, make_txn, name_of
 from tests.support.storage.versioned import migrated
 from txndb.clock import Clock, TimeSource
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId, Timestamp, make_timestamp
 from txndb.raft.types import KIND_CONFIG, KIND_NORMAL, Config, Entry
 from txndb.ranges import api

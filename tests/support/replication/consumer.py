@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.pgwire import frontend
 from txndb.pgwire.replication import StatusUpdate, XLogData, parse_publisher_message
 from txndb.server.pg.listener import PgServer

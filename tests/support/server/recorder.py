@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable
 
-from txndb.errors import RetryError, TxndbError, sql_error
+from txndb.exceptions import RetryError, TxndbError, sql_error
 from txndb.primitives.ids import NodeId
 
 WAIT_S = 10.0

@@ -17,7 +17,7 @@ from tests.support.sim.toy_node import ToyResult
 from txndb.cluster.node import Node
 from txndb.encoding.keys import encode_int, encode_str, prefix_end
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import RetryError, TxndbError
+from txndb.exceptions import RetryError, TxndbError
 from txndb.primitives.ids import Timestamp
 from txndb.sim.machine.host import Parts, SimEnvironment, SqlSession
 from txndb.sim.machine.process import NodeCore, open_node

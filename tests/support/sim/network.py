@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from random import Random
 
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.primitives.ids import NodeId
 from txndb.sim.machine.loop import Incarnation, VirtualLoop
 from txndb.sim.machine.network import Network, NetworkOptions, SimTransport

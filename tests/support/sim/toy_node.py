@@ -21,8 +21,8 @@ from typing import Any
 
 import msgspec
 
-from txndb.errors import InternalError, OutcomeUnknownError, RetryError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import InternalError, OutcomeUnknownError, RetryError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import NodeId
 from txndb.sim.machine.host import Parts, SimEnvironment
 from txndb.sim.machine.loop import Incarnation

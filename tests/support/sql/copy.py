@@ -11,7 +11,7 @@ from psycopg import pq
 from tests.support.postgres.records import Records
 from tests.support.postgres.reference import empty_database
 from tests.support.sql.harness import Database, outcome
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sql.session.session import Session
 
 Outcome = list[tuple[str | None, ...]] | tuple[str, ...]

@@ -17,7 +17,7 @@ from unittest import mock
 from tests.support.sql.node import MemoryNode
 from tests.support.sql.slt import Outcome
 from txndb.cluster.options import RaftOptions
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.ranges import reading
 from txndb.releases.versions import BINARY_VERSION
 from txndb.sql import types

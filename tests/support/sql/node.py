@@ -8,7 +8,7 @@ from random import Random
 from txndb.cluster.node import Node
 from txndb.cluster.options import NodeOptions, RaftOptions
 from txndb.encoding.keys import KEY_MAX, TABLES
-from txndb.errors import reasons
+from txndb.exceptions import reasons
 from txndb.primitives.ids import Timestamp
 from txndb.server.embedded import NoPeers
 from txndb.server.environment import RealEnvironment, exception_handler

@@ -28,7 +28,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from tests.support.timing import assert_fewer_steps
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.sql.bridge import interruptible
 from txndb.sql.functions import resolve_aggregate, resolve_function, resolve_operator
 from txndb.sql.types import (

@@ -15,7 +15,7 @@ from typing import Any
 from unittest import mock
 
 from txndb.clock import Clock, TimeSource
-from txndb.errors import TxndbError, UnavailableError, reasons
+from txndb.exceptions import TxndbError, UnavailableError, reasons
 from txndb.memory.budget import MemoryBudget
 from txndb.primitives.ids import NodeId, RangeId, Timestamp, make_timestamp
 from txndb.ranges import api

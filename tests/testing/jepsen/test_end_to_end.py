@@ -24,7 +24,7 @@ from tests.support.breadth import only_in_gate
 from tests.support.jepsen import prolong_run
 from tests.support.skips import Capability, require
 from tests.support.waiting import wait_until
-from txndb.errors import RetryError, SqlError
+from txndb.exceptions import RetryError, SqlError
 from txndb.shell.cli import main
 from txndb.testing.cluster import RealCluster
 from txndb.testing.jepsen import disk, namespaces, nemesis

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from txndb.checkers.history import History
-from txndb.errors import reasons
+from txndb.exceptions import reasons
 from txndb.sim.application.transaction import CONNECT, Record, Step
 from txndb.testing.jepsen.application import JournalConditions, RealApplication
 from txndb.testing.jepsen.links import halves

@@ -106,7 +106,7 @@ def test_traceback_in_a_node_log_is_reported(tmp_path: Path) -> None:
     )
     (found,) = tracebacks([(2, log), (3, tmp_path / "none")])
     assert found == (
-        f"node 2 logged a traceback: {STAMP} connection 3 ended by a fault … txndb.errors.InternalError: half"
+        f"node 2 logged a traceback: {STAMP} connection 3 ended by a fault … txndb.exceptions.InternalError: half"
     )
 
 

@@ -12,7 +12,7 @@ from txndb.cluster.catalogleases.installer import Installer
 from txndb.cluster.catalogleases.rows import LeaseRow, lease_duration_us, lock_own_row, write_own_row
 from txndb.cluster.catalogleases.shares import LatestUse
 from txndb.cluster.role import NodeRole
-from txndb.errors import (
+from txndb.exceptions import (
     InternalError,
     LockTimeoutError,
     OutcomeUnknownError,

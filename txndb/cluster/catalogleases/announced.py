@@ -19,7 +19,7 @@ from txndb.cluster.catalogleases.shares import UserLease
 from txndb.cluster.catalogleases.users import Users
 from txndb.cluster.catalogleases.waits import wait_briefly
 from txndb.cluster.role import NodeRole
-from txndb.errors import LockTimeoutError, reasons
+from txndb.exceptions import LockTimeoutError, reasons
 from txndb.ranges.api import WaitPolicy
 from txndb.sql.catalog.activity import MetadataWait
 from txndb.sql.catalog.leases import Age

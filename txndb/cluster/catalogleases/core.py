@@ -31,7 +31,7 @@ from txndb.cluster.catalogleases.shares import HeldLease, LatestUse, UserLease
 from txndb.cluster.catalogleases.table import LeaseTable
 from txndb.cluster.catalogleases.users import Users
 from txndb.cluster.role import NodeRole
-from txndb.errors import InternalError, reasons
+from txndb.exceptions import InternalError, reasons
 from txndb.primitives.ids import NodeId, Timestamp, physical_us
 from txndb.resources.limits import CATALOG_LEASE_GIVE_UP_S
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogLoader, DirectLeases, Wait

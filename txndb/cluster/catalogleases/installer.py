@@ -8,7 +8,7 @@ from txndb.cluster.catalogleases.rows import LeaseRow
 from txndb.cluster.catalogleases.shares import HeldLease
 from txndb.cluster.catalogleases.table import LeaseTable
 from txndb.cluster.role import NodeRole
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.leases import CatalogLoader
 from txndb.sql.catalog.readset import LookupKey

@@ -21,8 +21,8 @@ from txndb.cluster.catalogleases.announced import LIFETIME_US, AnnouncedLocks
 from txndb.cluster.catalogleases.calls import HolderCalls
 from txndb.cluster.catalogleases.messages import LockAnnouncement, LockUsers, encode_message, keys_to_send
 from txndb.cluster.role import NodeRole
-from txndb.errors import LockTimeoutError, reasons, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import LockTimeoutError, reasons, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import NodeId
 from txndb.ranges.api import WaitPolicy
 from txndb.sql.catalog.activity import MetadataLock

@@ -21,7 +21,7 @@ from txndb.cluster.catalogleases.users import Users
 from txndb.cluster.catalogleases.waits import check_ddl_may_wait
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import SEQUENCES
-from txndb.errors import reasons
+from txndb.exceptions import reasons
 from txndb.primitives.ids import NodeId, Timestamp, make_timestamp
 from txndb.resources.limits import DEADLOCK_TIMEOUT_US
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogLoader

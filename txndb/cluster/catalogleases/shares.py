@@ -6,7 +6,7 @@ from collections.abc import Collection
 from typing import Final
 
 from txndb.clock import Clock
-from txndb.errors import InternalError, reasons
+from txndb.exceptions import InternalError, reasons
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp, make_timestamp, physical_us
 from txndb.sql.catalog.leases import Age, CatalogLease
 from txndb.sql.catalog.readset import LookupKey, is_list

@@ -10,7 +10,7 @@ from weakref import WeakKeyDictionary
 
 from txndb.cluster.catalogleases.rows import LeaseRow
 from txndb.cluster.catalogleases.shares import HeldLease, UserLease
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.uses import changed_keys

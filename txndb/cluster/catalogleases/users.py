@@ -16,7 +16,7 @@ from txndb.cluster.catalogleases.table import LeaseTable
 from txndb.cluster.catalogleases.waits import check_ddl_may_wait
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import KEY_MAX, TABLES, decode_table_prefix, prefix_end
-from txndb.errors import InternalError, reasons
+from txndb.exceptions import InternalError, reasons
 from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.leases import Age

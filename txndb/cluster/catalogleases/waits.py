@@ -6,7 +6,7 @@ import asyncio
 from typing import Final, TypeVar
 
 from txndb.cluster.role import NodeRole
-from txndb.errors import LockTimeoutError
+from txndb.exceptions import LockTimeoutError
 from txndb.txn.coordinator import Transaction
 
 T = TypeVar("T")

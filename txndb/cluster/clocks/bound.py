@@ -47,7 +47,7 @@ from txndb.cluster.environment import Environment
 from txndb.cluster.identity import Identity
 from txndb.cluster.options import NodeOptions
 from txndb.cluster.wire.messages import JoinRequest, JoinResponse, Member
-from txndb.errors import ProtocolError, StoreError, TxndbError, UnavailableError, best_effort
+from txndb.exceptions import ProtocolError, StoreError, TxndbError, UnavailableError, best_effort
 from txndb.primitives.ids import NodeId
 
 METHOD = "clock-bound"

@@ -31,7 +31,7 @@ from txndb.clock.source import ErrorSource
 from txndb.cluster.clocks.bound import CALL_TIMEOUT_US, MARGIN, BoundNode, ClockBound, with_margin
 from txndb.cluster.identity import Identity
 from txndb.cluster.wire.messages import Member
-from txndb.errors import TxndbError, UnavailableError, log_if_internal
+from txndb.exceptions import TxndbError, UnavailableError, log_if_internal
 from txndb.primitives.ids import NodeId
 
 METHOD: Final = "clock-bound-lowering"

@@ -45,7 +45,7 @@ from txndb.cluster.clocks.queries import ClockQueries
 from txndb.cluster.environment import Environment
 from txndb.cluster.machines import machine_of, machine_of_member
 from txndb.cluster.wire.messages import Member
-from txndb.errors import TxndbError, log_if_internal
+from txndb.exceptions import TxndbError, log_if_internal
 from txndb.primitives.ids import NodeId
 
 METHOD = "clock-reading"

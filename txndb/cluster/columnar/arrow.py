@@ -13,7 +13,7 @@ import pyarrow as pa
 from txndb.cluster.columnar.key_ranges import place_of
 from txndb.cluster.columnar.outputs import Page
 from txndb.encoding.rows import join_rows, part_decoder
-from txndb.errors import ColumnarError
+from txndb.exceptions import ColumnarError
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.columnar import ColumnSummary, CopiedColumn, CopiedTable
 

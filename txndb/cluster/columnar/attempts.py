@@ -16,7 +16,7 @@ from txndb.cluster.columnar.messages import Keep, OutputLostError, Reply, Run, T
 from txndb.cluster.columnar.pieces import Piece, share_out
 from txndb.cluster.columnar.reads import abandon, in_parallel
 from txndb.cluster.role import NodeRole
-from txndb.errors import ColumnarError, ColumnarQueryError
+from txndb.exceptions import ColumnarError, ColumnarQueryError
 from txndb.primitives.ids import NodeId
 from txndb.sql.catalog.columnar import Demand, StageReport
 

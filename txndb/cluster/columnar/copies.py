@@ -14,7 +14,7 @@ import msgspec
 from txndb.cluster.columnar.copy import PENDING_BYTES, Copy
 from txndb.cluster.columnar.workers import DuckWorkers
 from txndb.cluster.role import NodeRole
-from txndb.errors import ColumnarError
+from txndb.exceptions import ColumnarError
 from txndb.primitives.ids import Timestamp, make_timestamp
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.resources.pacer import Pacer

@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Final
 from txndb.cluster.columnar.key_ranges import KeyRange, range_conditions
 from txndb.cluster.columnar.workers import DuckWorkers
 from txndb.encoding.keys import data_span
-from txndb.errors import ColumnarError
+from txndb.exceptions import ColumnarError
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.columnar import ColumnSummary, CopiedTable

@@ -23,7 +23,7 @@ from txndb.cluster.columnar.stages import Gateway, StagedRead
 from txndb.cluster.columnar.tasks import TaskRunner
 from txndb.cluster.columnar.workers import TOO_LITTLE_MEMORY, WORKING_BYTES_MIN
 from txndb.cluster.role import NodeRole
-from txndb.errors import ColumnarError
+from txndb.exceptions import ColumnarError
 from txndb.memory.budget import SMALL_BYTES
 from txndb.primitives.ids import NodeId
 from txndb.sql.catalog.columnar import (

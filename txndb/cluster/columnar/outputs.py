@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from txndb.errors import ColumnarError, DiskFullError
+from txndb.exceptions import ColumnarError, DiskFullError
 from txndb.memory.budget import MemoryBudget, MemoryKind, Scratch
 
 PAGE_BYTES: Final = 2 * 1024 * 1024

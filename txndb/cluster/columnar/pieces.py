@@ -11,7 +11,7 @@ import msgspec
 from txndb.cluster.columnar.copy import Span
 from txndb.cluster.columnar.reads import Spans, in_parallel
 from txndb.cluster.role import NodeRole
-from txndb.errors import ColumnarError, TxndbError
+from txndb.exceptions import ColumnarError, TxndbError
 from txndb.primitives.ids import NodeId
 from txndb.ranges.api import Description
 from txndb.ranges.descriptor import node_of

@@ -18,7 +18,7 @@ import msgspec
 from txndb.cluster.columnar.copies import NodeCopies
 from txndb.cluster.columnar.copy import Copy, Span, no_rows
 from txndb.cluster.role import NodeRole
-from txndb.errors import ColumnarError, ColumnarStoreError, ShutdownError, TxndbError
+from txndb.exceptions import ColumnarError, ColumnarStoreError, ShutdownError, TxndbError
 from txndb.primitives.ids import RangeId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.stale import readable_ts

@@ -19,7 +19,7 @@ from txndb.cluster.columnar.pieces import Layout, Piece, combined
 from txndb.cluster.columnar.reads import LocalReads, abandon
 from txndb.cluster.columnar.workers import DuckWorkers
 from txndb.cluster.role import NodeRole
-from txndb.errors import ColumnarError
+from txndb.exceptions import ColumnarError
 from txndb.primitives.ids import NodeId
 from txndb.sql.catalog.columnar import (
     Demand,

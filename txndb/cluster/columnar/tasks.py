@@ -23,7 +23,7 @@ from txndb.cluster.columnar.reads import CurrentCopies, LocalReads, in_parallel,
 from txndb.cluster.columnar.workers import BUSY, DuckWorkers
 from txndb.cluster.environment import IoExecutor
 from txndb.cluster.role import NodeRole
-from txndb.errors import ColumnarError, ColumnarQueryError, TxndbError
+from txndb.exceptions import ColumnarError, ColumnarQueryError, TxndbError
 from txndb.memory.budget import MemoryBudget, MemoryKind
 from txndb.primitives.ids import Timestamp
 

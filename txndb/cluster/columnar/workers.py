@@ -12,7 +12,7 @@ from weakref import WeakSet
 
 from txndb.cluster.environment import IoExecutor
 from txndb.cluster.role import NodeRole
-from txndb.errors import ColumnarError, ColumnarMemoryError
+from txndb.exceptions import ColumnarError, ColumnarMemoryError
 from txndb.memory.budget import MemoryBudget, MemoryKind
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from typing import Final
 from txndb.cluster.feed.slot_monitor import SlotMonitor
 from txndb.cluster.feed.subscription_monitor import SubscriptionMonitor
 from txndb.cluster.role import NodeRole
-from txndb.errors import OutcomeUnknownError, UnavailableError
+from txndb.exceptions import OutcomeUnknownError, UnavailableError
 from txndb.sql.session.shared.services import SqlServices
 
 CHECK_INTERVAL_US: Final = 10_000_000

@@ -15,7 +15,7 @@ from typing import Final
 
 from txndb.cluster.feed.reading import WindowReader
 from txndb.cluster.role import NodeRole
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.primitives.ids import Timestamp
 from txndb.sql.replication.epochs import has_schema_changes
 from txndb.sql.replication.feed import Window

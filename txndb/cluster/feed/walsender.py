@@ -17,8 +17,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
 
-from txndb.errors import ProtocolError, SessionTimeoutError, TxndbError, UnavailableError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import ProtocolError, SessionTimeoutError, TxndbError, UnavailableError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 from txndb.pgwire.replication import (

@@ -29,7 +29,7 @@ from txndb.cluster.replicas.store.active_ranges import TRANSFERS_MAX
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire import leader_checks
 from txndb.cluster.wire.messages import AliveQuery, AliveReply
-from txndb.errors import TxndbError, UnavailableError
+from txndb.exceptions import TxndbError, UnavailableError
 from txndb.primitives.ids import AttemptId, NodeId
 from txndb.raft.types import ProposalDropped
 from txndb.ranges import api

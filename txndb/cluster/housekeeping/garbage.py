@@ -29,7 +29,7 @@ import msgspec
 
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import data_span, decode_data_key
-from txndb.errors import TxndbError, best_effort, log_if_internal
+from txndb.exceptions import TxndbError, best_effort, log_if_internal
 from txndb.primitives.ids import AttemptId, RangeId, Timestamp, attempt_start, make_timestamp
 from txndb.ranges import keys
 from txndb.ranges.command import ClearCommand, GcCommand, OutcomeGcCommand, RemoveVersionsCommand

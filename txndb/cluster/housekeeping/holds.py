@@ -12,7 +12,7 @@ from typing import Final
 from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.replicas.store.capacity import low_space_bytes
 from txndb.cluster.role import NodeRole
-from txndb.errors import best_effort
+from txndb.exceptions import best_effort
 from txndb.primitives.ids import Timestamp, make_timestamp
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, set_hold
 

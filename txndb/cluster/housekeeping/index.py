@@ -7,7 +7,7 @@ from typing import Final
 
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Descriptors
-from txndb.errors import OutcomeUnknownError, RetryError, UnavailableError
+from txndb.exceptions import OutcomeUnknownError, RetryError, UnavailableError
 from txndb.primitives.ids import TIMESTAMP_MAX, RangeId
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.storage import mvcc

@@ -20,7 +20,7 @@ from txndb.cluster.housekeeping.garbage import GarbageCollector, holds_much
 from txndb.cluster.placement.inventory import cover_all
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.member_calls import MemberCalls
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.replica import Replica

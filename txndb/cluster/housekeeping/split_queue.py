@@ -26,7 +26,7 @@ from txndb.cluster.members.membership import NEXT_RANGE_KEY, take_number
 from txndb.cluster.replicas.store import Slot
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import META_END, TABLES, data_span, decode_data_key, table_prefix
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import RangeId
 from txndb.ranges import api
 from txndb.ranges.replica import Replica

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 
-from txndb.errors import ProtocolError
+from txndb.exceptions import ProtocolError
 
 
 def parse_address(address: str) -> tuple[str, int]:

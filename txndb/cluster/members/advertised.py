@@ -12,7 +12,7 @@ import msgspec
 
 from txndb.cluster.environment import Transport
 from txndb.cluster.wire.messages import JoinRequest
-from txndb.errors import TxndbError, UnavailableError
+from txndb.exceptions import TxndbError, UnavailableError
 
 STATUS_METHOD: Final = "debug.status"
 TIMEOUT_US: Final = 2_000_000

@@ -21,7 +21,7 @@ import msgspec
 from txndb.cluster.environment import Environment
 from txndb.cluster.identity import Identity
 from txndb.cluster.wire.messages import Member
-from txndb.errors import DamagedError, StoreError, TxndbError, log_if_internal
+from txndb.exceptions import DamagedError, StoreError, TxndbError, log_if_internal
 from txndb.primitives.ids import NodeId
 from txndb.releases.versions import BINARY_VERSION, UNANNOUNCED_RELEASE
 

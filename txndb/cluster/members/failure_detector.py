@@ -22,7 +22,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from txndb.cluster.environment import Rand
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.primitives.ids import NodeId
 
 PROBES: Final = 4

@@ -36,7 +36,7 @@ from txndb.cluster.clocks.bound import BoundNode, ClockBound
 from txndb.cluster.members.membership import Membership
 from txndb.cluster.replicas.store import Store
 from txndb.cluster.wire.messages import Member
-from txndb.errors import StoreError, TxndbError, UnavailableError, log_if_internal
+from txndb.exceptions import StoreError, TxndbError, UnavailableError, log_if_internal
 from txndb.primitives.ids import NodeId
 
 METHOD = "whereabouts"

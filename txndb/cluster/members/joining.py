@@ -18,7 +18,7 @@ from txndb.cluster.members.membership import Membership, decode_join_response, e
 from txndb.cluster.members.version import ClusterVersion
 from txndb.cluster.wire.envelopes import PROTOCOL_VERSION
 from txndb.cluster.wire.messages import JoinRequest, JoinResponse
-from txndb.errors import ProtocolError, StoreError, TxndbError, UnavailableError
+from txndb.exceptions import ProtocolError, StoreError, TxndbError, UnavailableError
 from txndb.txn.routing import RangeCache
 
 JOIN_METHOD: Final = "join"

@@ -26,7 +26,7 @@ from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.wire.envelopes import PROTOCOL_VERSION
 from txndb.cluster.wire.messages import JoinRequest, JoinResponse, Member, Members
 from txndb.encoding.keys import SYSTEM
-from txndb.errors import ProtocolError, StoreError
+from txndb.exceptions import ProtocolError, StoreError
 from txndb.primitives.ids import NodeId
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.txn.api import KV, Lock, Txn

@@ -21,7 +21,7 @@ from txndb.cluster.environment import Environment
 from txndb.cluster.identity import Identity
 from txndb.cluster.members.advertised import STATUS_METHOD
 from txndb.cluster.members.claim import CLAIM_TIMEOUT_US, ClaimAnswer
-from txndb.errors import StoreError, TxndbError, log_if_internal
+from txndb.exceptions import StoreError, TxndbError, log_if_internal
 from txndb.releases.versions import BINARY_VERSION, PREVIOUS_VERSION
 
 STOP_ALL_NODES: Final = (

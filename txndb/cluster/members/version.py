@@ -31,7 +31,7 @@ import msgspec
 from txndb.cluster.environment import Environment
 from txndb.cluster.identity import Identity
 from txndb.cluster.wire.messages import Member
-from txndb.errors import ProtocolError, StoreError, TxndbError, UnavailableError
+from txndb.exceptions import ProtocolError, StoreError, TxndbError, UnavailableError
 from txndb.primitives.ids import NodeId
 from txndb.releases.versions import BINARY_VERSION
 

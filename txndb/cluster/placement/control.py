@@ -23,8 +23,8 @@ from txndb.cluster.policy import (
     meets,
 )
 from txndb.cluster.role import NodeRole
-from txndb.errors import best_effort, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import best_effort, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import NodeId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import node_of

@@ -18,8 +18,8 @@ from txndb.cluster.placement.store_pool import AWAY_US, StorePool
 from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Member
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import NodeId
 from txndb.ranges.descriptor import node_of
 from txndb.sql.catalog.store import descriptor_key

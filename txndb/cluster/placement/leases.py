@@ -12,7 +12,7 @@ from txndb.cluster.placement.load import IDLE_US_MAX, RangeLoad, is_turn_of
 from txndb.cluster.placement.store_pool import levels_of, load_of
 from txndb.cluster.policy import Zone
 from txndb.cluster.role import NodeRole
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import NodeId
 from txndb.ranges import api
 from txndb.ranges.replica import Replica

@@ -24,7 +24,7 @@ from txndb.cluster.placement.load_splits import is_cold
 from txndb.cluster.placement.replicate_queue import ReplicateQueue
 from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.role import NodeRole
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import RangeId, make_timestamp
 from txndb.ranges import api
 from txndb.ranges.command import ThawCommand

@@ -33,7 +33,7 @@ from txndb.cluster.placement.tally import group_of
 from txndb.cluster.policy import Zone
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Descriptors, Member
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.raft.types import NEVER_US, Config
 from txndb.ranges.descriptor import SEQUENCE_MAX, RangeDescriptor, make_replica_id, node_of

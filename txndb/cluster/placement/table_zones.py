@@ -12,8 +12,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.cluster.policy import Policy, TableZone, Zone
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.tablespaces import tablespace_name

@@ -9,8 +9,8 @@ from typing import Any, Final, NamedTuple
 
 from txndb.cluster.policy import LocalityConstraints
 from txndb.cluster.quantities import SIZE_UNITS, TIME_UNITS, read_duration, read_size
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 
 REPLICAS_MAX: Final = 9
 TEXT_MAX: Final = 4096

@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 
 from txndb.cluster.replicas.role import HoldingNode
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import RangeId, ReplicaId
 from txndb.raft import quorum
 from txndb.raft.types import Config

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from txndb.cluster.environment import Environment
-from txndb.errors import CorruptionError
+from txndb.exceptions import CorruptionError
 from txndb.primitives.ids import RangeId
 from txndb.ranges import keys
 from txndb.ranges.state import delete_state, read_applied, read_marker

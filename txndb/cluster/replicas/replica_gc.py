@@ -11,7 +11,7 @@ from typing import Final
 
 from txndb.cluster.replicas.role import HoldingNode
 from txndb.cluster.replicas.store import Slot
-from txndb.errors import TxndbError, log_if_internal
+from txndb.exceptions import TxndbError, log_if_internal
 from txndb.primitives.ids import RangeId
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor

@@ -17,7 +17,7 @@ from typing import Final
 from txndb.cluster.replicas.role import HoldingNode
 from txndb.cluster.replicas.snapshots import POSITION, OutgoingSnapshot
 from txndb.encoding.keys import KEY_MAX, KEY_MIN
-from txndb.errors import LimitError, ProtocolError, UnavailableError
+from txndb.exceptions import LimitError, ProtocolError, UnavailableError
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.ranges.descriptor import node_of
 from txndb.ranges.replica import Replica

@@ -18,7 +18,7 @@ from itertools import chain
 import msgspec
 
 from txndb.cluster.wire.envelopes import Chain
-from txndb.errors import DamagedError, InternalError, ProtocolError
+from txndb.exceptions import DamagedError, InternalError, ProtocolError
 from txndb.primitives.ids import RangeId, ReplicaId
 from txndb.raft.types import SnapshotMessage
 from txndb.ranges import keys

@@ -16,7 +16,7 @@ from txndb.cluster.catalogleases import NodeLeases
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Member
 from txndb.encoding.keys import decode_table_prefix
-from txndb.errors import TxndbError, UnavailableError, log_if_internal
+from txndb.exceptions import TxndbError, UnavailableError, log_if_internal
 from txndb.memory.shortage import Owner
 from txndb.ranges.lockitems import EXCLUSIVE
 from txndb.ranges.locks import LockTable

@@ -29,7 +29,7 @@ from txndb.cluster.sql.tracer import Tracer
 from txndb.cluster.wire.messages import SessionMessage
 from txndb.encoding.keys import GROUP_INDEX_ID, table_prefix
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import (
+from txndb.exceptions import (
     DiskFullError,
     OutcomeUnknownError,
     RetryError,

@@ -8,7 +8,7 @@ import msgspec
 
 from txndb.cluster.replicas.recorder import Recorder
 from txndb.cluster.role import NodeRole
-from txndb.errors import TxndbError, UnavailableError, log_if_internal
+from txndb.exceptions import TxndbError, UnavailableError, log_if_internal
 from txndb.primitives.ids import NodeId
 from txndb.txn.gather import gather
 from txndb.txn.tracing import Span

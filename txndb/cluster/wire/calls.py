@@ -17,7 +17,7 @@ from typing import Protocol
 
 from txndb.clock import TimeSource
 from txndb.cluster.wire.messages import CallQuery, CallStatus, Item, KvRequest, KvResponse, encode_frame
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.ranges import api
 from txndb.ranges.descriptor import node_of

@@ -26,7 +26,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors import DamagedError, InternalError, ProtocolError, SqlError, TxndbError
+from txndb.exceptions import DamagedError, InternalError, ProtocolError, SqlError, TxndbError
 
 PROTOCOL_VERSION: Final = 3
 """The version of the protocol between members, and of how they apply commands.

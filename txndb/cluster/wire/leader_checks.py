@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Final
 
 from txndb.cluster.wire.calls import Calls
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import NodeId, RangeId
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor, node_of

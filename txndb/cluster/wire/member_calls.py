@@ -8,7 +8,7 @@ from typing import Final, Protocol, TypeVar
 
 import msgspec
 
-from txndb.errors import ProtocolError, TxndbError, UnavailableError, log_if_internal
+from txndb.exceptions import ProtocolError, TxndbError, UnavailableError, log_if_internal
 from txndb.primitives.ids import NodeId
 
 T = TypeVar("T")

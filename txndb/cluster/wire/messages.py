@@ -11,7 +11,7 @@ from typing import Annotated
 import msgspec
 
 from txndb.cluster.policy import Policy
-from txndb.errors import ProtocolError
+from txndb.exceptions import ProtocolError
 from txndb.primitives.ids import AttemptId, NodeId, RangeId
 from txndb.raft.support import NodeHeartbeat, NodeHeartbeatReply
 from txndb.raft.types import NATURAL, AnyMessage

@@ -22,7 +22,7 @@ import zlib
 from collections.abc import Sequence
 from typing import Final
 
-from txndb.errors import ProtocolError
+from txndb.exceptions import ProtocolError
 from txndb.resources.limits import FRAME_BYTES_MAX
 
 PACKET_BYTES_MAX: Final = FRAME_BYTES_MAX + 4

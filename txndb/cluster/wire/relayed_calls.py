@@ -13,7 +13,7 @@ import msgspec
 
 from txndb.cluster.wire.envelopes import Chain
 from txndb.cluster.wire.routes import RoutedNode, Routes
-from txndb.errors import ProtocolError, UnavailableError
+from txndb.exceptions import ProtocolError, UnavailableError
 from txndb.primitives.ids import NodeId
 
 METHOD: Final = "relay"

@@ -13,7 +13,7 @@ from itertools import filterfalse
 
 import msgspec
 
-from txndb.errors import reasons
+from txndb.exceptions import reasons
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.command import Command, FixBoundCommand, OnePhaseCommand, PrepareCommand

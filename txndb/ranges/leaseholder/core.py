@@ -19,7 +19,7 @@ from itertools import chain
 from typing import Final
 
 from txndb.clock import Clock
-from txndb.errors import InternalError, TxndbError, UnavailableError
+from txndb.exceptions import InternalError, TxndbError, UnavailableError
 from txndb.primitives.ids import AttemptId, NodeId, Timestamp, make_timestamp
 from txndb.ranges import api
 from txndb.ranges.command import RevokeLocksCommand

@@ -5,7 +5,7 @@ A request carries its own timestamp, so a late duplicate writes the same version
 
 from __future__ import annotations
 
-from txndb.errors import reasons
+from txndb.exceptions import reasons
 from txndb.ranges import api
 from txndb.ranges.command import FinishIngestCommand, PackedIngestCommand
 from txndb.ranges.leaseholder.parts import Parts

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Final
 
 from txndb.clock import TimeSource
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.ranges.command import FinishIngestCommand
 from txndb.ranges.leaseholder.proposals import Proposals
 from txndb.ranges.outputs import IngestsPending, Outbox

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
 from txndb.clock import TimeSource
-from txndb.errors import SqlError, reasons
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, reasons
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import AttemptId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.contention import ContentionLog

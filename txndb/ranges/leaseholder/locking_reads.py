@@ -6,7 +6,7 @@ release or pass on these locks are handled here too.
 
 from __future__ import annotations
 
-from txndb.errors import reasons
+from txndb.exceptions import reasons
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.ranges import api
 from txndb.ranges.escalation import escalate

@@ -10,7 +10,7 @@ keys, which prevents that key from ever being prepared (M8).
 
 from __future__ import annotations
 
-from txndb.errors import reasons
+from txndb.exceptions import reasons
 from txndb.primitives.ids import AttemptId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.command import (

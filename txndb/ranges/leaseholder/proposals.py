@@ -9,7 +9,7 @@ from typing import Protocol
 
 import msgspec
 
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.primitives.ids import AttemptId, ReplicaId
 from txndb.ranges import api
 from txndb.ranges.command import Command

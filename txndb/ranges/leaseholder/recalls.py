@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from txndb.clock import TimeSource
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import AttemptId, NodeId
 from txndb.ranges.command import RevokeLocksCommand
 from txndb.ranges.leaseholder.proposals import Proposals

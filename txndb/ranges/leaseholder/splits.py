@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from txndb.encoding.keys import META_END
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import AttemptId
 from txndb.ranges import api
 from txndb.ranges.command import SplitCommand

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.raft.types import KIND_CONFIG, Config, Entry
 from txndb.ranges.command import (
     Command,

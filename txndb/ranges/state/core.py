@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import chain
 
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.primitives.ids import AttemptId, RangeId, ReplicaId, Timestamp, attempt_start
 from txndb.raft.types import Config
 from txndb.ranges import keys

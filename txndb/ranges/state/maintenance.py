@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterator
 
 from txndb.encoding.keys import data_span, decode_data_key
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.primitives.ids import AttemptId, Timestamp
 from txndb.raft.types import Entry
 from txndb.ranges import keys

@@ -11,8 +11,8 @@ import hmac
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from txndb.errors import SqlError, TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.server.access.rules import Client, Rule
 from txndb.server.access.throttle import LoginThrottle
 from txndb.server.logs import RateLimitedLog, quoted

@@ -12,8 +12,8 @@ import secrets
 from base64 import b64decode, b64encode
 from typing import Final
 
-from txndb.errors import ProtocolError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import ProtocolError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.acl.verifiers import Verifier
 
 _PLAIN: Final = b"SCRAM-SHA-256"

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from txndb.errors import best_effort
+from txndb.exceptions import best_effort
 from txndb.server.access.authenticator import ROOT, Authenticator
 from txndb.server.access.reloading import ReloadingFile
 from txndb.server.access.rules import default_rules, read_rules

@@ -11,8 +11,8 @@ from __future__ import annotations
 import asyncio
 from typing import Final, NamedTuple
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 
 PAUSE_FIRST_S: Final = 0.125
 WAIT_MAX_S: Final = 20.0

@@ -26,8 +26,8 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from txndb.errors import SqlError, TxndbError, UnavailableError, ignoring_expected_errors, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, TxndbError, UnavailableError, ignoring_expected_errors, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.server.access.authenticator import ROOT, Authenticator, RoleLookup
 from txndb.server.access.rules import Client
 from txndb.server.config import is_loopback

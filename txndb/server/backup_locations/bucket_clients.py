@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import urlsplit
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.server.backup_locations.cloud_access import AZURE_SECRETS, GCS_SECRETS, S3_SECRETS, CloudAccess
 from txndb.sql.backup.archive import CredentialsError
 

@@ -20,8 +20,8 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.host.platform import after_fork_in_child
 from txndb.resources.limits import NodeLimits
 from txndb.server.backup_locations.bucket_clients import SERVICE_ACCOUNTS, ClientRequest, StoreKind

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import TypeVar
 from urllib.parse import unquote
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.host.platform import sync_directory, sync_file
 from txndb.resources.limits import NodeLimits
 from txndb.server.backup_locations.bucket_clients import STORE_KINDS

@@ -26,7 +26,7 @@ from typing import Final
 import msgspec
 
 from txndb.cluster.members.addresses import parse_address
-from txndb.errors import ProtocolError, StoreError
+from txndb.exceptions import ProtocolError, StoreError
 from txndb.host.platform import sync_directory, sync_file
 from txndb.server.disk.encryption import must_not_be_encrypted
 from txndb.server.disk.engines import RECORD, DiskEngine, choose_engine

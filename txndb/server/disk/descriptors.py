@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.host.platform import raise_open_files_limit
 from txndb.resources.limits import (
     CANCELS_MAX,

@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.host import fscrypt
 from txndb.host.platform import sync_directory, sync_file
 

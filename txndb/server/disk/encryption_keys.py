@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.hazmat.primitives.keywrap import InvalidUnwrap, aes_key_unwrap, aes_key_wrap
 
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.text.files import FileError, as_text, read_bytes
 
 KEY_CHARS_MIN: Final = 32

@@ -13,7 +13,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.host.platform import MACOS
 from txndb.host.wheels import is_left_out
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.server.disk.datadir import write_atomically
 
 

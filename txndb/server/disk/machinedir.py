@@ -16,7 +16,7 @@ from itertools import count, islice
 from pathlib import Path
 from typing import Final
 
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.server.disk.datadir import PROCESSES, write_atomically
 
 _DECOMMISSIONED: Final = ".decommissioned"

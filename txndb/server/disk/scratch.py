@@ -20,7 +20,7 @@ from functools import partial
 from typing import Final
 
 from txndb.cluster.environment import IoExecutor
-from txndb.errors import DiskFullError
+from txndb.exceptions import DiskFullError
 from txndb.host.platform import punch_hole
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 

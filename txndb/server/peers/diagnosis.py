@@ -7,7 +7,7 @@ import ssl
 from functools import partial
 from typing import Final
 
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.server.peers.names import connect_by_name
 from txndb.tls.tunnel import NODE_NAME
 

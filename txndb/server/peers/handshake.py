@@ -16,7 +16,7 @@ import msgspec
 
 from txndb.cluster.wire.envelopes import PROTOCOL_VERSION
 from txndb.cluster.wire.packets import encode_packet
-from txndb.errors import ProtocolError
+from txndb.exceptions import ProtocolError
 from txndb.releases.versions import UNANNOUNCED_RELEASE
 
 MAGIC: Final = b"TXNF"

@@ -27,7 +27,7 @@ from typing import Final, Protocol, cast
 
 from txndb.cluster.members.addresses import parse_address
 from txndb.cluster.wire.packets import PACKET_BYTES_MAX, PacketReader, encode_packet
-from txndb.errors import ProtocolError
+from txndb.exceptions import ProtocolError
 from txndb.host import platform
 from txndb.primitives.ids import NodeId
 from txndb.releases.versions import BINARY_VERSION, PREVIOUS_VERSION

@@ -38,7 +38,7 @@ from txndb.cluster.wire.envelopes import (
     encode_call,
     encode_error,
 )
-from txndb.errors import DamagedError, ProtocolError, TxndbError, UnavailableError
+from txndb.exceptions import DamagedError, ProtocolError, TxndbError, UnavailableError
 from txndb.host import platform
 from txndb.primitives.ids import NodeId
 from txndb.resources.limits import FRAME_BYTES_MAX

@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from txndb.cluster.environment import Receiver
 from txndb.cluster.members.addresses import parse_address
-from txndb.errors import ProtocolError, UnavailableError
+from txndb.exceptions import ProtocolError, UnavailableError
 from txndb.primitives.ids import NodeId
 from txndb.releases.versions import PREVIOUS_VERSION
 from txndb.resources.limits import RPC_CONNECTIONS_MAX, UNIDENTIFIED_MAX

@@ -32,7 +32,7 @@ from functools import partial
 from typing import Any, Final, NoReturn, Protocol
 
 from txndb.cluster.feed import walsender
-from txndb.errors import (
+from txndb.exceptions import (
     PLAN_CHANGED,
     InternalError,
     LimitError,
@@ -45,7 +45,7 @@ from txndb.errors import (
     drop_tracebacks,
     sql_error,
 )
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 from txndb.primitives.datum import Datum

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.operators.columnar import ArrowRows
 from txndb.sql.session.session import Session

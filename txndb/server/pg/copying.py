@@ -7,13 +7,13 @@ from collections.abc import AsyncIterable
 from contextlib import suppress
 from typing import Final
 
-from txndb.errors import (
+from txndb.exceptions import (
     ProtocolError,
     TxndbError,
     best_effort,
     sql_error,
 )
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 from txndb.server.pg.stream import OUT_BYTES_FLUSH, GoneError, PgStream

@@ -7,11 +7,11 @@ import inspect
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from txndb.errors import (
+from txndb.exceptions import (
     TxndbError,
     sql_error,
 )
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 from txndb.pgwire.ping import NEW_SESSION, PING_PARAMETER

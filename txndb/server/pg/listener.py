@@ -24,7 +24,7 @@ from collections.abc import Awaitable, Callable
 from itertools import count
 from typing import TYPE_CHECKING, Final
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.pgwire.backend import secret_bytes
 from txndb.resources.limits import CANCELS_MAX, CONNECTIONS_LEAVE_S, NodeLimits
 from txndb.server.access.authenticator import Authenticator

@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from txndb.errors import ProtocolError, TxndbError
+from txndb.exceptions import ProtocolError, TxndbError
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 from txndb.server.access.authenticator import Authenticator, must_have_login

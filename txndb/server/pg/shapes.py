@@ -16,7 +16,7 @@ import struct
 from collections.abc import Hashable, Iterable, Sequence
 from typing import Final
 
-from txndb.errors import InternalError, ProtocolError
+from txndb.exceptions import InternalError, ProtocolError
 from txndb.pgwire import backend
 from txndb.primitives.datum import Datum
 from txndb.server.pg.clienttext import decoder_for, encoder_for, is_text, transcoding_for

@@ -5,8 +5,8 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from txndb.errors import PLAN_CHANGED, TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import PLAN_CHANGED, TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.host.silence import keep_probing
 from txndb.pgwire import backend
 from txndb.pgwire.options import PROTOCOL_OPTION_PREFIX, malformed_options, startup_settings

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from txndb.cluster.catalogleases.acquirer import GRACE_US
-from txndb.errors.retry_causes import MESSAGES, RetryCause
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.retry_causes import MESSAGES, RetryCause
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sim.application.conditions import Condition, Conditions
 from txndb.sim.application.transaction import Record
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.workloads.api import ConnectionLostError
 from txndb.workloads.recording import OpenConnection, RecordingClient
 

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, cast
 
 from txndb.encoding.keys import GROUP_INDEX_ID, decode_table_prefix, encode_int, group_bucket
-from txndb.errors import RetryError
+from txndb.exceptions import RetryError
 from txndb.sim.broken.variants import Variant
 from txndb.sql.catalog import uses
 from txndb.sql.catalog.descriptors import SequenceDesc

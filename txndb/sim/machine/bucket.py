@@ -9,8 +9,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 
 T = TypeVar("T")
 _CALL_S: Final = 0.01

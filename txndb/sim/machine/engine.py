@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from random import Random
 from typing import Final, cast
 
-from txndb.errors import StoreError, UnavailableError
+from txndb.exceptions import StoreError, UnavailableError
 from txndb.storage.engine import DELETE_RANGE, Cursor, Engine, SortedFile, WriteBatch
 from txndb.storage.memory import MemoryFile
 

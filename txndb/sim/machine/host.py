@@ -26,7 +26,7 @@ from txndb.clock import TimeSource
 from txndb.cluster.environment import IoExecutor, Rand, Transport
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import Policy
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.memory.budget import MemoryBudget, MemoryScratch, Scratch
 from txndb.resources.limits import CATALOG_LEASE_US, OUTCOME_TTL_US, PAGE_CACHE_BYTES_MIN, NodeLimits
 from txndb.resources.pool import Pool

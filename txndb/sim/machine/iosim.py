@@ -16,7 +16,7 @@ from typing import TypeVar
 
 import msgspec
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sim.machine.disk import PowerLostError
 from txndb.sim.machine.loop import Incarnation, ProcessEnded
 

@@ -33,7 +33,7 @@ import msgspec
 from txndb.cluster.environment import Receiver
 from txndb.cluster.wire.envelopes import decode_answer, decode_call, encode_answer, encode_call, encode_error
 from txndb.cluster.wire.packets import PacketReader, encode_packet
-from txndb.errors import ProtocolError, TxndbError, UnavailableError
+from txndb.exceptions import ProtocolError, TxndbError, UnavailableError
 from txndb.primitives.ids import NodeId
 from txndb.sim.machine.loop import Incarnation, VirtualLoop, settle, stack_of
 from txndb.sim.trace import Trace

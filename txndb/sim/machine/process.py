@@ -15,7 +15,7 @@ from txndb.cluster.members.membership import NEXT_RANGE_KEY, take_number
 from txndb.cluster.node import Node
 from txndb.cluster.options import FirstCounters, NodeOptions
 from txndb.cluster.replicas.store import Slot
-from txndb.errors import InternalError, TxndbError, UnavailableError
+from txndb.exceptions import InternalError, TxndbError, UnavailableError
 from txndb.primitives.ids import RangeId
 from txndb.raft.types import Role
 from txndb.ranges import api

@@ -9,7 +9,7 @@ from typing import Final, cast
 
 from txndb.cluster.feed.walsender import start_replication
 from txndb.cluster.node import Node
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 from txndb.sql.commands import replication

@@ -11,7 +11,7 @@ from typing import Final
 
 from txndb.cluster.node import Node
 from txndb.cluster.wire.messages import JoinRequest
-from txndb.errors import StoreError, TxndbError, UnavailableError
+from txndb.exceptions import StoreError, TxndbError, UnavailableError
 from txndb.primitives.ids import NodeId
 from txndb.ranges import api
 from txndb.sim.machine.host import SimHost

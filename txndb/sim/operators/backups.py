@@ -8,8 +8,8 @@ from contextlib import suppress
 from random import Random
 from typing import Any, Final
 
-from txndb.errors import SqlError, TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sim.clients import ConnectionLostError, SimConnection
 from txndb.sim.machine.clocks import EPOCH_US
 from txndb.sim.machine.host import SimHost

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from txndb.cluster.node import Node
 from txndb.cluster.policy import Zone
 from txndb.encoding.keys import KEY_MAX, META_END, TABLES, data_span, decode_data_key
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.ranges import api
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.process import NodeCore

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
-from txndb.errors import FeatureNotSupportedError, TxndbError
+from txndb.exceptions import FeatureNotSupportedError, TxndbError
 from txndb.sim.clients import Client, ConnectionLostError, GaveUpError
 from txndb.sim.trace import Trace
 

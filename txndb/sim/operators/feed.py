@@ -21,7 +21,7 @@ from contextlib import suppress
 from random import Random
 from typing import Final, NamedTuple, cast
 
-from txndb.errors import OutcomeUnknownError, TxndbError
+from txndb.exceptions import OutcomeUnknownError, TxndbError
 from txndb.sim.clients import Client, ConnectionLostError, SimConnection
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.process import NodeCore

@@ -15,8 +15,8 @@ from typing import Any, Final
 
 import msgspec
 
-from txndb.errors import TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sim.clients import ConnectionLostError, SimConnection
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.process import NodeCore

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sim.clients import Client, ConnectionLostError, SimConnection
 from txndb.sim.machine.host import SimHost
 from txndb.sim.operators.schemarace import HOSTS_MIN, away

@@ -12,8 +12,8 @@ from contextlib import closing, contextmanager
 from random import Random
 from typing import Final
 
-from txndb.errors import TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sim.clients import Client, ConnectionLostError, GaveUpError
 from txndb.sim.trace import Trace
 

@@ -25,7 +25,7 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.releases.versions import BINARY_VERSION
 from txndb.sim.clients import Client, ConnectionLostError, GaveUpError
 from txndb.sim.machine.cuts import CUTS

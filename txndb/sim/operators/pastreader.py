@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, Final
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sim.clients import Client, ConnectionLostError, GaveUpError
 from txndb.sim.machine.clocks import EPOCH_US
 from txndb.sim.machine.loop import VirtualLoop

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sim.clients import Client, ConnectionLostError, GaveUpError
 from txndb.sim.trace import Trace
 

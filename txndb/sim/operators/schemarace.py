@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from random import Random
 from typing import Final
 
-from txndb.errors import OutcomeUnknownError, RetryError, TxndbError
+from txndb.exceptions import OutcomeUnknownError, RetryError, TxndbError
 from txndb.sim.clients import Client, ConnectionLostError, SimConnection
 from txndb.sim.machine.host import SimHost
 from txndb.sim.nemesis import both

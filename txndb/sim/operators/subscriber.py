@@ -12,8 +12,8 @@ from contextlib import closing
 from random import Random
 from typing import Any, Final
 
-from txndb.errors import TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.pgwire import frontend
 from txndb.pgwire.framing import HEADER_BYTES
 from txndb.primitives.datum import Datum

@@ -13,8 +13,8 @@ from contextlib import contextmanager
 from random import Random
 from typing import Final
 
-from txndb.errors import TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sim.clients import Client, ConnectionLostError, GaveUpError, SimConnection
 from txndb.sim.machine.host import SimHost
 from txndb.sim.trace import Trace

@@ -6,7 +6,7 @@ The simulator's periodic checks of a node would miss attempts that begin and end
 from __future__ import annotations
 
 from txndb.cluster.node import Node
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.sim.watchers.locks import LockWatch
 from txndb.txn.attempt import Attempt
 

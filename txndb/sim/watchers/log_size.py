@@ -8,7 +8,7 @@ processes are paused.
 from __future__ import annotations
 
 from txndb.cluster.replicas.store import Store
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 
 
 class LogSizeWatch:

@@ -33,8 +33,8 @@ import msgspec
 from isal import isal_zlib
 
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import Timestamp, physical_us
 from txndb.sql.backup.encryption import NONCE_BYTES, BackupKey, Derivation, Keyring, OtherClusterKeyError
 from txndb.sql.catalog.activity import CopyProgress

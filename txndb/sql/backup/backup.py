@@ -19,8 +19,8 @@ from typing import Final, NamedTuple
 import msgspec
 
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import Timestamp
 from txndb.sql.backup.archive import (
     CATALOG_INDEX,

@@ -14,7 +14,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.sql.backup.in_database import Step, run_in_database
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.dependencies import definitions_in

@@ -15,8 +15,8 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 
 PASSPHRASE_OPTION: Final = "encryption_passphrase"
 KEY_OPTION: Final = "encryption_key"

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.descriptors import RoleDesc
 from txndb.sql.catalog.renumber import renumbered

@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from functools import partial
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.backup import refill
 from txndb.sql.backup.changed_functions import follow_changed_domains
 from txndb.sql.backup.cron_jobs import deactivate_cron_jobs

@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Final
 
 from txndb.encoding.keys import CLUSTER
-from txndb.errors import DiskFullError, SnapshotTooOldError
+from txndb.exceptions import DiskFullError, SnapshotTooOldError
 from txndb.primitives.ids import Timestamp
 from txndb.sql.backup.archive import History, Manifest
 from txndb.txn.api import KV, Lock, Txn

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.descriptors import DatabaseDesc
 from txndb.sql.ddl.context import DdlContext

@@ -11,8 +11,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.acl.historical import has_same_columns, ids_used_by, is_redefined, with_privileges_like
 from txndb.sql.catalog.acl.lists import Owned, with_owner

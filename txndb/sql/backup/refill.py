@@ -12,8 +12,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.backup.template import SnapshotKeeper
 from txndb.sql.binder.query.computed_rows import ComputedRows
 from txndb.sql.catalog.descriptors import ColumnDesc, SequenceDesc, TableDesc, column_type

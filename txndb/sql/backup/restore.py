@@ -16,8 +16,8 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.backup.archive import CATALOG_INDEX, Archive, Manifest, decode_page
 from txndb.sql.backup.changed_functions import follow_changed_functions
 from txndb.sql.backup.configuration import Configuration

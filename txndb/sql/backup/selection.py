@@ -13,8 +13,8 @@ from typing import Any, Final, TypeVar, cast
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.backup.new_names import NewNames
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.acl.checker import AclChecker, role_name

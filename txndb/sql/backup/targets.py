@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import Timestamp
 from txndb.sql.backup.archive import BackupTarget, Manifest, decode_page
 from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc, decode_descriptor

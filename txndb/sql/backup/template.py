@@ -16,8 +16,8 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import RetryError
-from txndb.errors.retry_causes import RetryCause
+from txndb.exceptions import RetryError
+from txndb.exceptions.retry_causes import RetryCause
 from txndb.primitives.ids import Timestamp, make_timestamp
 from txndb.sql.backup.cron_jobs import deactivate_cron_jobs
 from txndb.sql.backup.protected_timestamps import protect_until

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.acl.checker import AclChecker, denied
 from txndb.sql.catalog.acl.lists import EXECUTE
 from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, ViewDesc

@@ -12,8 +12,8 @@ from typing import Any, Protocol, cast
 import msgspec
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.releases.versions import BINARY_VERSION
 from txndb.sql.binder.definitions.resolver import Resolver, list_node
 from txndb.sql.binder.privileges import RelationPrivileges, RequiredPrivileges

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple, Protocol
 import msgspec
 
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import ColumnarError
+from txndb.exceptions import ColumnarError
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import Timestamp
 from txndb.sql import types

@@ -31,7 +31,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.sql.bridge import popped
 from txndb.sql.catalog.oids import oid_of
 from txndb.sql.functions.extensions import EXTENSIONS, EXTENSIONS_BY_ID

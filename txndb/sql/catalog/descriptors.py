@@ -34,8 +34,8 @@ from msgspec.structs import replace
 
 from txndb.encoding.keys import TRANSIENT_INDEX_ID, Sharding, prefix_end, table_prefix
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.definitions import Definition, decode_definition, encode_definition, node
 from txndb.sql.catalog.oids import oid_of
 from txndb.sql.types.collations import ASCII_COLLATIONS_BY_OID, Collation

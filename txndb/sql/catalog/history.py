@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from txndb.errors import SnapshotTooOldError
+from txndb.exceptions import SnapshotTooOldError
 from txndb.primitives.ids import Timestamp, make_timestamp
 from txndb.sql.catalog.descriptors import Descriptor, decode_descriptor
 from txndb.sql.catalog.store import VERSION_KEY, descriptor_key, id_in_key

@@ -8,8 +8,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog import store
 from txndb.sql.catalog.descriptors import FIRST_USER_ID
 from txndb.sql.catalog.oids import EPOCH_IDS, OID_END, epoch_of, oid_of

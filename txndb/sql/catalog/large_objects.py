@@ -24,8 +24,8 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.encoding.keys import decode_element, encode_int, prefix_end
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import Acl, DatabaseDesc, ObjectKind
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.large_values import check_room, tracked

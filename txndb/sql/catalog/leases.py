@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection
 from typing import Protocol
 
-from txndb.errors import RetryError, reasons
-from txndb.errors.retry_causes import RetryCause
+from txndb.exceptions import RetryError, reasons
+from txndb.exceptions.retry_causes import RetryCause
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog

@@ -13,8 +13,8 @@ from collections.abc import Iterable, Iterator, Mapping
 import msgspec
 from msgspec.structs import replace
 
-from txndb.errors import RetryError
-from txndb.errors.retry_causes import RetryCause
+from txndb.exceptions import RetryError
+from txndb.exceptions.retry_causes import RetryCause
 from txndb.sql.catalog.descriptors import Descriptor, TableDesc
 
 

@@ -8,8 +8,8 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.types.encodings import find_encoding
 
 _NUMBER: Final = re.compile(

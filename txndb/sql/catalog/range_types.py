@@ -5,8 +5,8 @@ A range type and its multirange type have one descriptor each, and are created a
 
 from __future__ import annotations
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import TypeDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.types.core import RangeTypes, type_by_oid

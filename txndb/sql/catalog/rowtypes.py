@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, TypeDesc, ViewDesc, column_type
 from txndb.sql.catalog.range_types import range_types
 from txndb.sql.catalog.snapshot import Catalog

@@ -18,8 +18,8 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.encoding.keys import CLUSTER, prefix_end
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.activity import ClusterActivity, SessionState
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.txn.api import Lock, ReadView, Txn

@@ -19,8 +19,8 @@ from msgspec.structs import astuple
 
 from txndb.encoding.keys import CATALOG, CATALOG_VERSION, SEQUENCES
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import InternalError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import InternalError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import (
     DEFAULTDB_ID,
     FIRST_USER_ID,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, TablespaceDesc
 from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.catalog.snapshot import Catalog

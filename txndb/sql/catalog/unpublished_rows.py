@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from txndb.errors import FeatureNotSupportedError
+from txndb.exceptions import FeatureNotSupportedError
 from txndb.sql.catalog.descriptors import PublicationDesc, TableDesc
 from txndb.sql.catalog.publications import is_publishable, published_as
 from txndb.sql.catalog.slots import read_slots

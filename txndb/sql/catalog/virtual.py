@@ -23,7 +23,7 @@ from typing import Any, Final, Literal, NamedTuple, Protocol
 
 import msgspec
 
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.memory.holdings import Holdings
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.acl.checker import AclChecker, denied

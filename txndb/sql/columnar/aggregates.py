@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from txndb.errors import ColumnarError
+from txndb.exceptions import ColumnarError
 from txndb.sql.columnar import values as v
 from txndb.sql.columnar.calls import INTEGERS
 from txndb.sql.columnar.expressions import Expressions

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, NoReturn, Protocol
 
-from txndb.errors import ColumnarError
+from txndb.exceptions import ColumnarError
 from txndb.primitives.datum import Datum
 from txndb.sql.columnar import values as v
 from txndb.sql.columnar.values import FAILS, Value

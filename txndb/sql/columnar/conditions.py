@@ -15,7 +15,7 @@ import re
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from txndb.errors import ColumnarError
+from txndb.exceptions import ColumnarError
 from txndb.sql.columnar.expressions import Expressions, is_constant
 from txndb.sql.plan import expr as ex
 

@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from txndb.errors import ColumnarError
+from txndb.exceptions import ColumnarError
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.columnar import duckdb_type

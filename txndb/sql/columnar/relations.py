@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Mapping
 from itertools import count
 from typing import Final, NamedTuple
 
-from txndb.errors import ColumnarError
+from txndb.exceptions import ColumnarError
 from txndb.sql.catalog.columnar import ColumnarSql, duckdb_type
 from txndb.sql.columnar.conditions import Conditions
 from txndb.sql.columnar.expressions import Parameters

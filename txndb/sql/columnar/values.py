@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from txndb.errors import ColumnarError
+from txndb.exceptions import ColumnarError
 from txndb.sql.types.core import BOOL, BPCHAR, FLOAT8, NUMERIC, SqlType
 from txndb.sql.types.representations import ValueKind
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Final
 
-from txndb.errors import ColumnarError
+from txndb.exceptions import ColumnarError
 from txndb.sql.bridge import yield_point
 from txndb.sql.columnar.values import Value, with_names
 from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import cast
 
-from txndb.errors import RetryError, TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import RetryError, TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.parse.ast.routines import CallProcedure, Do
 from txndb.sql.routines.runtime import Routines

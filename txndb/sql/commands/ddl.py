@@ -8,7 +8,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from txndb.encoding.keys import POLICY
-from txndb.errors import FeatureNotSupportedError
+from txndb.exceptions import FeatureNotSupportedError
 from txndb.memory.budget import MemoryKind
 from txndb.primitives.datum import Datum
 from txndb.sql.backup import template

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
-from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error, statement_name
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, TxndbError, sql_error, statement_name
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID

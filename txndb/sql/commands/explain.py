@@ -9,8 +9,8 @@ from typing import Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
-from txndb.errors import ColumnarError, FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import ColumnarError, FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.columnar import StageReport, stage_reports

@@ -22,8 +22,8 @@ from contextlib import nullcontext
 from functools import partial
 
 from txndb.encoding.keys import encode_int, table_prefix
-from txndb.errors import FeatureNotSupportedError, LockTimeoutError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, LockTimeoutError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import AclChecker

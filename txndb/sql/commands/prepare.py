@@ -7,8 +7,8 @@ from contextlib import nullcontext
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.scalar.coerce import resolve_type_name
 from txndb.sql.binder.scalar.domains import find_domain

@@ -6,8 +6,8 @@ import asyncio
 from functools import partial
 from typing import Final
 
-from txndb.errors import InFailedTransactionError, SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import InFailedTransactionError, SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.replication import slots
 from txndb.sql.replication.commands import (
     Command,

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from txndb.encoding.keys import POLICY
-from txndb.errors import SnapshotTooOldError, sql_error
+from txndb.exceptions import SnapshotTooOldError, sql_error
 from txndb.primitives.datum import Datum
 from txndb.sql.backup.from_history import restore_from_history
 from txndb.sql.commands.backup import check_options, restore_request

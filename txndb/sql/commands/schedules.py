@@ -8,8 +8,8 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.commands.backup import backup_details, describe, open_archive
 from txndb.sql.commands.jobs import require_writable, result_columns

@@ -8,8 +8,8 @@ from functools import partial
 
 import msgspec
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import (

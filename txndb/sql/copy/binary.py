@@ -10,8 +10,8 @@ import struct
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from txndb.errors import SqlError, TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql import types
 from txndb.sql.copy.rows import RowBuffer
 from txndb.sql.executor.codegen import Row

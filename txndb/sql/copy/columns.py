@@ -16,7 +16,7 @@ from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 
-from txndb.errors import ignoring_expected_errors
+from txndb.exceptions import ignoring_expected_errors
 from txndb.primitives.datum import Datum
 from txndb.sql import types
 from txndb.sql.copy.fields import Column, field_splitter

@@ -13,8 +13,8 @@ from contextlib import suppress
 from itertools import repeat
 from typing import Any, Final, Protocol
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.copy.layout import Layout
 from txndb.sql.copy.records import quoted_part
 from txndb.sql.types.encodings import UTF8, Decoder

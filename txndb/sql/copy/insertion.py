@@ -7,8 +7,8 @@ from functools import partial
 from operator import add
 from typing import NoReturn
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import column_type, is_rowid
 from txndb.sql.catalog.virtual import session_of

@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from txndb.errors import SqlError, ignoring_expected_errors, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, ignoring_expected_errors, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.copy.fields import field_splitter
 from txndb.sql.copy.layout import Layout
 from txndb.sql.types.text.strings import quote_ident

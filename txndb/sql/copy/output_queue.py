@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, 
 from functools import partial
 from typing import Final
 
-from txndb.errors import QueryCanceledError, TxndbError
+from txndb.exceptions import QueryCanceledError, TxndbError
 from txndb.resources.pool import Pool
 from txndb.sql import types
 from txndb.sql.copy.layout import Layout

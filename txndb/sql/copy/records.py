@@ -15,8 +15,8 @@ from __future__ import annotations
 import re
 from typing import Final, Protocol
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.copy.layout import Layout
 
 LINE_END: Final = re.compile(r"\r\n|\r|\n")

@@ -14,8 +14,8 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from txndb.errors import SqlError, TxndbError, ignoring_expected_errors, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, TxndbError, ignoring_expected_errors, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql import types
 from txndb.sql.copy.columns import PreparedColumn, column_parser, prepare_columns
 from txndb.sql.copy.fields import Field, FieldSplitter, field_splitter

@@ -15,8 +15,8 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.resources.pool import Pool
 from txndb.sql.binder.scalar.variables import Variables
 from txndb.sql.binder.scope import BindContext

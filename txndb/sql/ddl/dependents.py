@@ -8,8 +8,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.bridge import with_yield_points
 from txndb.sql.catalog.acl.lists import noun
 from txndb.sql.catalog.dependencies import PARTS, Address, Edge, edges_of

@@ -9,8 +9,8 @@ from typing import Any, Final, Generic, TypeVar
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.acl.lists import MAINTAIN
 from txndb.sql.catalog.descriptors import TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.snapshot import Catalog

@@ -10,8 +10,8 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.scalar.collations import find_collation
 from txndb.sql.catalog.descriptors import (
     HEAP,

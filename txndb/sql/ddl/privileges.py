@@ -7,8 +7,8 @@ object, which the statement itself reports.
 
 from __future__ import annotations
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.scalar.collations import user_collation
 from txndb.sql.catalog.acl.lists import CREATE, MAINTAIN, USAGE, Owned
 from txndb.sql.catalog.dependencies import definitions_in

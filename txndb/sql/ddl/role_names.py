@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import PUBLIC, RoleDesc
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.parse.ast.acl import CURRENT_USER, SESSION_USER

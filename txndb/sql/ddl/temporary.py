@@ -5,8 +5,8 @@ The tables are ordinary tables. `txndb.sql.session.temporary` drops the schema w
 
 from __future__ import annotations
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.scope import must_be_here, target_schema_id
 from txndb.sql.catalog.acl.lists import TEMPORARY
 from txndb.sql.catalog.descriptors import SchemaDesc

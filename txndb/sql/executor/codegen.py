@@ -29,8 +29,8 @@ import msgspec
 
 from txndb.encoding.generated import define
 from txndb.encoding.values import BoundedArray
-from txndb.errors import InternalError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import InternalError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.scalar.functions import source_namespace
 from txndb.sql.bridge import require_yield_points, yield_point

@@ -13,8 +13,8 @@ from functools import cached_property, partial
 from typing import Any, Final, cast
 
 from txndb.encoding.keys import prefix_end
-from txndb.errors import ConcurrentUpdateError, SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import ConcurrentUpdateError, SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql import functions as builtin
 from txndb.sql.catalog.descriptors import column_type, table_fields

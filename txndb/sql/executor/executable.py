@@ -11,7 +11,7 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, TypeVar
 
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import bridged, is_bridged, requirement_count, steps_taken
 from txndb.sql.catalog.plan_cache import Footprint, compiled_bytes

@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterable, Sequence
 from operator import attrgetter
 from typing import Final, NamedTuple, cast
 
-from txndb.errors import LimitError, TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import LimitError, TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.executor.spill.accounts import LastingAccount
 from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.executor.unlocked_rows import UnlockedRow

@@ -19,7 +19,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from itertools import filterfalse
 from typing import Final, cast
 
-from txndb.errors import ConcurrentUpdateError, InternalError
+from txndb.exceptions import ConcurrentUpdateError, InternalError
 from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Rows

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Coroutine, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Protocol, TypeVar, cast
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import DatabaseDesc
 from txndb.sql.catalog.snapshot import Catalog

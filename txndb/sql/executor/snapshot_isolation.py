@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from txndb.encoding.keys import decode_table_prefix
-from txndb.errors import ConcurrentUpdateError
+from txndb.exceptions import ConcurrentUpdateError
 from txndb.sql.binder.modify.fk_relations import keyed_columns
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.catalog.snapshot import Catalog

@@ -24,8 +24,8 @@ from txndb.encoding.keys import (
     keys_encoder,
 )
 from txndb.encoding.rows import is_plain, pack_row, page_decoder, row_codec
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, column_type

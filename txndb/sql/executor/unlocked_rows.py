@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from txndb.errors import ConcurrentUpdateError
+from txndb.exceptions import ConcurrentUpdateError
 from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.catalog.snapshot import Catalog

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Sequence
 from typing import Any, Final, NamedTuple, cast
 
-from txndb.errors import InternalError, TxndbError
+from txndb.exceptions import InternalError, TxndbError
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import yield_point
 from txndb.sql.optimizer.values import call, is_cheap

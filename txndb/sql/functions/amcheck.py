@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from txndb.errors import FeatureNotSupportedError
+from txndb.exceptions import FeatureNotSupportedError
 from txndb.sql.functions.definition import Builtin, Function
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, REGCLASS, VOID

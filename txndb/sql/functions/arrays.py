@@ -15,8 +15,8 @@ from operator import mul
 from typing import Final
 
 from txndb.encoding.values import BoundedArray, with_bounds
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.functions.definition import (
     Aggregate,

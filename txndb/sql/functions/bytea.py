@@ -7,8 +7,8 @@ import zlib
 from functools import cache, partial
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.resources.limits import STATEMENT_TURN_STEPS
 from txndb.sql.functions.definition import Builtin, Function, Operator, added
 from txndb.sql.functions.string import CONCATENATION

@@ -8,8 +8,8 @@ from functools import partial
 from itertools import permutations
 from typing import Any, Final, NoReturn
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.functions.definition import (
     Builtin,

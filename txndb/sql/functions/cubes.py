@@ -7,8 +7,8 @@ from itertools import zip_longest
 from math import prod, sqrt
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.functions.definition import Builtin, Function, Operator, added, swapped
 from txndb.sql.types.core import BOOL, CUBE, FLOAT8, INT4, array_of

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from math import asin, atan2, cos, isinf, nan, pi, radians, sin, sqrt
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.functions.cubes import distance, enlarge, side_at
 from txndb.sql.functions.definition import Builtin, Function, Operator, added
 from txndb.sql.types import cubes, points

@@ -6,8 +6,8 @@ import string
 from collections.abc import Iterator
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.functions.definition import Builtin, Function
 from txndb.sql.large_values import pause
 from txndb.sql.types.core import INT4, TEXT

@@ -13,8 +13,8 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.functions.definition import Types
 from txndb.sql.large_values import PART_BYTES, joined, paced

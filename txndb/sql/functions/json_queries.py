@@ -8,8 +8,8 @@ from typing import Any, Final
 
 import msgspec
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.functions.json_records import read_value
 from txndb.sql.large_values import PART_BYTES, Progress, estimated_bytes, paced

@@ -9,8 +9,8 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.functions.headlines import headline
 from txndb.sql.large_values import check_escapes, joined, pause
 from txndb.sql.types.json.text import canonical, dump, load

@@ -5,8 +5,8 @@ from __future__ import annotations
 from decimal import ROUND_HALF_UP, Decimal
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.functions.definition import Builtin, Function, Operator, swapped
 from txndb.sql.types.core import NUMERIC, PG_LSN
 from txndb.sql.types.lsn import LSN_MAX, from_datum, to_datum

@@ -8,8 +8,8 @@ from decimal import Decimal
 from functools import partial
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.functions.arithmetic import POWER_REVISION, range_checked
 from txndb.sql.functions.definition import Builtin, Function, Implementation, added

@@ -11,8 +11,8 @@ from functools import partial
 from itertools import groupby, islice
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import yield_point
 from txndb.sql.functions.definition import Aggregate, Builtin, Generic

@@ -7,8 +7,8 @@ from base64 import b64encode
 from hashlib import md5
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.resources.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import yield_point
 from txndb.sql.types.context import EvalContext

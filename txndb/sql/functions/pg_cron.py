@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.functions.definition import Builtin, Function
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import OID, TEXT, TIMESTAMPTZ

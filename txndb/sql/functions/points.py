@@ -6,8 +6,8 @@ from collections.abc import Callable
 from math import hypot, inf, isinf, isnan, sqrt
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.functions.definition import Builtin, Function, Implementation, Operator, added, swapped
 from txndb.sql.types.arithmetic import float_add, float_div, float_eq, float_mul, float_sub

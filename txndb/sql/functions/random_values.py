@@ -8,8 +8,8 @@ from functools import partial
 from typing import Final
 
 from txndb.encoding.values import with_bounds
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.functions.definition import Builtin, Function, added
 from txndb.sql.functions.seeded_random import set_seed

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.types.context import EvalContext
 
 _MASK: Final = 2**64 - 1

@@ -7,8 +7,8 @@ from decimal import Decimal
 from functools import partial
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.functions.datetime import with_zone_name
 from txndb.sql.functions.definition import Builtin, SetFunction, added
 from txndb.sql.types.arithmetic import timestamptz_add_interval

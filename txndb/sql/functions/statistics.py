@@ -11,8 +11,8 @@ from decimal import Decimal
 from functools import partial
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.functions.definition import Aggregate, Builtin
 from txndb.sql.types.core import FLOAT4, FLOAT8, INT2, INT4, INT8, NUMERIC, SqlType

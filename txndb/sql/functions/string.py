@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from functools import cache, partial
 from typing import Final, Literal
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.functions.definition import (
     Builtin,

@@ -11,8 +11,8 @@ from functools import partial
 from itertools import groupby, islice, zip_longest
 from typing import NoReturn
 
-from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.functions.definition import Builtin, SetFunction
 from txndb.sql.large_values import PART_BYTES, Progress, pause

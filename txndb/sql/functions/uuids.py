@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.functions.definition import Builtin, Function
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import INT2, INTERVAL, TEXT, TIMESTAMPTZ, UUID

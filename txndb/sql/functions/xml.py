@@ -7,8 +7,8 @@ from functools import partial
 from sys import getsizeof
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.functions.definition import Builtin, Function
 from txndb.sql.large_values import Progress, paced

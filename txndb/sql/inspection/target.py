@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
-from txndb.errors import SessionTimeoutError, SqlError
+from txndb.exceptions import SessionTimeoutError, SqlError
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.executor.codegen import Batch, Row, Rows

@@ -15,8 +15,8 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import DiskFullError, SnapshotTooOldError, SqlError, TxndbError, best_effort, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import DiskFullError, SnapshotTooOldError, SqlError, TxndbError, best_effort, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind
 from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
 from txndb.releases.versions import Since

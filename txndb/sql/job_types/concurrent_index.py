@@ -10,8 +10,8 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors import LockTimeoutError, RetryError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import LockTimeoutError, RetryError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import make_timestamp
 from txndb.sql.catalog.activity import IndexProgress
 from txndb.sql.catalog.descriptors import TableDesc

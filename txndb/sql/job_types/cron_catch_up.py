@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
-from txndb.errors import LockTimeoutError
+from txndb.exceptions import LockTimeoutError
 from txndb.sql.job_types.cron_tables import APPLICATION_NAME, CronTables, with_tables
 from txndb.sql.jobs.cron_backlog import Backlog
 from txndb.sql.session.session import Session

@@ -18,8 +18,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, LockTimeoutError, TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, LockTimeoutError, TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import Timestamp
 from txndb.releases.versions import Since
 from txndb.sql.job_types.cron_tables import (

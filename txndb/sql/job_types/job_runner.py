@@ -23,7 +23,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors import (
+from txndb.exceptions import (
     InternalError,
     LockTimeoutError,
     OutcomeUnknownError,
@@ -32,7 +32,7 @@ from txndb.errors import (
     best_effort,
     log_if_internal,
 )
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.backup.archive import Archive, CredentialsError, LocationUnreachableError
 from txndb.sql.backup.encryption import BackupKey, Keyring
 from txndb.sql.catalog.activity import CopyProgress

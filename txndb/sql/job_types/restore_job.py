@@ -13,8 +13,8 @@ from functools import partial
 import msgspec
 
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import make_timestamp
 from txndb.sql.backup.archive import Archive, Manifest, name_prefix
 from txndb.sql.backup.latest_privileges import LatestPrivileges

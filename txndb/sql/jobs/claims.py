@@ -16,8 +16,8 @@ from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
 
-from txndb.errors import RetryError, TxndbError, best_effort
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import RetryError, TxndbError, best_effort
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import Timestamp
 from txndb.sql.jobs.records import (
     CLOCKS_APART_US,

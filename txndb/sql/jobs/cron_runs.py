@@ -15,8 +15,8 @@ from typing import Final
 import msgspec
 
 from txndb.encoding.keys import prefix_end
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.store import JOBS, id_in_key
 from txndb.sql.jobs.records import id_key
 from txndb.txn.api import ReadView, Txn

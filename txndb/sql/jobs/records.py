@@ -23,8 +23,8 @@ import msgspec
 
 from txndb.encoding.keys import prefix_end
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import SqlError, TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import Timestamp
 from txndb.sql.backup.protected_timestamps import job_protected_timestamp_key
 from txndb.sql.catalog.store import JOBS, garbage_key, take_block

@@ -7,8 +7,8 @@ from typing import Final
 import msgspec
 
 from txndb.encoding.keys import prefix_end
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.store import SCHEDULES
 from txndb.sql.jobs.records import CLOCKS_APART_US, JobOwner, id_key, read_jobs
 from txndb.sql.types.datetime.cron_expressions import next_time

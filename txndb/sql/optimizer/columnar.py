@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final
 
-from txndb.errors import ColumnarError
+from txndb.exceptions import ColumnarError
 from txndb.sql.catalog.columnar import columnar_option, copied_table
 from txndb.sql.columnar import queries
 from txndb.sql.optimizer import costs

@@ -11,8 +11,8 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from txndb.errors import ConcurrentUpdateError
-from txndb.errors.retry_causes import RetryCause
+from txndb.exceptions import ConcurrentUpdateError
+from txndb.exceptions.retry_causes import RetryCause
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.partition_bounds import PartitionBounds
 from txndb.sql.large_values import paced, pause

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.sql.bridge import yield_point
 from txndb.sql.optimizer import costs
 from txndb.sql.optimizer.access_paths import PathsByScan

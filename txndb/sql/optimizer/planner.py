@@ -8,8 +8,8 @@ from typing import Any, cast
 
 import msgspec
 
-from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.resources.limits import TARGETS_MAX
 from txndb.sql.binder.modify.child_tables import bind_child_tables

@@ -9,8 +9,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final, NamedTuple
 
-from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.definitions.resolver import name_stored_columns
 from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.query.virtual_columns import expand_virtual_columns

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors import InternalError, TxndbError
+from txndb.exceptions import InternalError, TxndbError
 from txndb.primitives.datum import Datum
 from txndb.sql.large_values import paced
 from txndb.sql.plan.canonical import late_constants, late_value, with_values

@@ -16,7 +16,7 @@ from typing import Any
 from lark import Lark
 from lark.lexer import Lexer
 
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.sql.parse.tables import GRAMMAR, TABLES, Rule, Tables, encode
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.sql.functions.registry import SPECIAL_FORMS
 from txndb.sql.parse import ast
 from txndb.sql.types.core import USER_TYPES

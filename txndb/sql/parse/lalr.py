@@ -26,7 +26,7 @@ import zlib
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.resources.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import yield_point
 from txndb.sql.parse.actions.context import ParseContext

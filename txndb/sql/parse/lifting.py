@@ -21,7 +21,7 @@ from enum import Enum, auto
 from itertools import accumulate
 from typing import Final, TypeVar
 
-from txndb.errors import FeatureNotSupportedError, SqlError
+from txndb.exceptions import FeatureNotSupportedError, SqlError
 from txndb.sql.parse import ast
 from txndb.sql.parse.parser import parse_with_constants
 from txndb.sql.parse.shapes import INTEGER_MARK, MARK, NUMERIC_MARK, STRING_MARK

@@ -18,8 +18,8 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.resources import limits
 from txndb.sql.bridge import yield_point
 from txndb.sql.parse import ast, lalr

@@ -21,8 +21,8 @@ from collections.abc import Iterator
 from string import hexdigits
 from typing import Final, NamedTuple
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.resources import limits
 from txndb.sql.bridge import yield_point
 from txndb.sql.parse import runs

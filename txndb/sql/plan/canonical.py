@@ -20,7 +20,7 @@ from typing import Final, NoReturn
 
 from msgspec.structs import replace
 
-from txndb.errors import InternalError, SqlError
+from txndb.exceptions import InternalError, SqlError
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import yield_point
 from txndb.sql.plan.constant_calls import evaluate_call

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from txndb.errors import InternalError, TxndbError
+from txndb.exceptions import InternalError, TxndbError
 from txndb.memory.budget import SMALL_BYTES
 from txndb.sql.functions.arguments import admit_arguments
 from txndb.sql.large_values import estimated_bytes

@@ -9,8 +9,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.errors import OutcomeUnknownError, UnavailableError, best_effort, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import OutcomeUnknownError, UnavailableError, best_effort, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.activity import SlotUse
 from txndb.sql.catalog.slots import STOPPING, Slot, put_slot, read_slot
 from txndb.sql.catalog.virtual import SessionInfo

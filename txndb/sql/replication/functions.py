@@ -13,8 +13,8 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import wait, yield_point
 from txndb.sql.catalog.slots import Slot, put_slot, read_slot

@@ -9,8 +9,8 @@ from functools import cached_property
 from itertools import chain
 from typing import Final
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import (
     ColumnDesc,

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, SqlError
+from txndb.exceptions import FeatureNotSupportedError, SqlError
 from txndb.sql.binder.definitions.restorer import restore_as_statement
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.definitions import Definition

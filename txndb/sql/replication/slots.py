@@ -8,8 +8,8 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from txndb.errors import best_effort, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import best_effort, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import Timestamp
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp
 from txndb.sql.catalog.activity import SlotUse

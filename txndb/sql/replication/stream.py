@@ -17,8 +17,8 @@ from contextlib import closing
 from itertools import chain, groupby, islice, pairwise
 from typing import Final, Protocol
 
-from txndb.errors import SnapshotTooOldError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SnapshotTooOldError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.memory.budget import MemoryBudget
 from txndb.primitives.ids import Timestamp, physical_us
 from txndb.sql.catalog.descriptors import TableDesc

@@ -5,8 +5,8 @@ from __future__ import annotations
 from itertools import compress
 
 from txndb.encoding.rows import pack_row, written
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.text_search import database_search_objects
 from txndb.sql.catalog.virtual import session_of

@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
-from txndb.errors import (
+from txndb.exceptions import (
     ConcurrentUpdateError,
     FeatureNotSupportedError,
     LimitError,
@@ -27,7 +27,7 @@ from txndb.errors import (
     TxndbError,
     sql_error,
 )
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import wait

@@ -9,8 +9,8 @@ from __future__ import annotations
 from sys import getsizeof
 from typing import cast
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.bridge import wait
 from txndb.sql.executor.spill.stores import RowStore
 from txndb.sql.parse import ast

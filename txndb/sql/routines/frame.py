@@ -9,8 +9,8 @@ from typing import NamedTuple, cast
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.scalar.calls import gives_whole_result
 from txndb.sql.binder.scalar.domains import find_domain

@@ -13,8 +13,8 @@ from typing import Any, Final, Protocol, cast
 
 from msgspec.structs import replace
 
-from txndb.errors import TxndbError, drop_tracebacks, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError, drop_tracebacks, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.visibility import signature_of
 from txndb.sql.executor.executable import Executable

@@ -11,8 +11,8 @@ from functools import partial
 from typing import Any, Final, TypeVar, cast
 
 from txndb.encoding.values import with_bounds
-from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.definitions.restorer import restore_as_statement
 from txndb.sql.binder.scalar.inline_subqueries import InlineQuery

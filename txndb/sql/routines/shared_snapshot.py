@@ -6,8 +6,8 @@ volatile function may have run DDL (rule S3).
 
 from __future__ import annotations
 
-from txndb.errors import RetryError
-from txndb.errors.retry_causes import RetryCause
+from txndb.exceptions import RetryError
+from txndb.exceptions.retry_causes import RetryCause
 from txndb.primitives.ids import Timestamp
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.newer_facts import combined

@@ -8,7 +8,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.primitives.datum import Datum
 from txndb.sql.plan.logical import StatementKind
 from txndb.sql.plan.physical import OutputColumn

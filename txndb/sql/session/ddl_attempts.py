@@ -17,8 +17,8 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final, TypeVar
 
-from txndb.errors import FeatureNotSupportedError, SessionTimeoutError, SqlError, TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, SessionTimeoutError, SqlError, TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.bridge import with_yield_points
 from txndb.sql.catalog.dependencies import referenced_ids
 from txndb.sql.catalog.descriptors import (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from txndb.errors import drop_tracebacks
+from txndb.exceptions import drop_tracebacks
 from txndb.sql.session.api import Result
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.planning.source import Source

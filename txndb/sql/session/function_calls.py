@@ -6,8 +6,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, InFailedTransactionError, ProtocolError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, InFailedTransactionError, ProtocolError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import FIRST_USER_ID
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.session import ABORTED, Session

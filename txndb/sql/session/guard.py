@@ -21,7 +21,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Any, Final, TypeVar
 
-from txndb.errors import (
+from txndb.exceptions import (
     ClientGoneError,
     LockTimeoutError,
     OverloadedError,
@@ -29,7 +29,7 @@ from txndb.errors import (
     SessionTimeoutError,
     TxndbError,
 )
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.large_values import CHARGED
 from txndb.sql.session.api import Notice
 from txndb.sql.session.configuration.timeouts import Bound, Timeouts

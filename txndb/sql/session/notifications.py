@@ -22,8 +22,8 @@ from collections.abc import Callable, Iterable, Iterator
 from sys import getsizeof
 from typing import Final, Literal, NamedTuple, Protocol, cast
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind
 from txndb.memory.holdings import Charge, Holdings
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo

@@ -27,8 +27,8 @@ from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Any, Final, Protocol
 
-from txndb.errors import InFailedTransactionError, TxndbError, best_effort, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import InFailedTransactionError, TxndbError, best_effort, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.resources.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import interruptible

@@ -7,7 +7,7 @@ its own is a separate tenant within that database.
 
 from __future__ import annotations
 
-from txndb.errors import ignoring_expected_errors
+from txndb.exceptions import ignoring_expected_errors
 from txndb.resources.scheduler import Share
 from txndb.sql.catalog.descriptors import DatabaseDesc, RoleDesc
 from txndb.sql.catalog.parameters import SETTINGS

@@ -20,14 +20,14 @@ from functools import partial
 from traceback import clear_frames
 from typing import Final, TypeVar, cast
 
-from txndb.errors import (
+from txndb.exceptions import (
     ConcurrentUpdateError,
     InternalError,
     OverloadedError,
     RetryError,
     TxndbError,
 )
-from txndb.errors.retry_causes import RetryCause
+from txndb.exceptions.retry_causes import RetryCause
 from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.leases import Age
 from txndb.sql.catalog.unpublished_rows import refuse_unpublishing

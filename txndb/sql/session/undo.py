@@ -11,7 +11,7 @@ from __future__ import annotations
 from itertools import count
 from typing import Final
 
-from txndb.errors import RetryError
+from txndb.exceptions import RetryError
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.context import SessionContext
 

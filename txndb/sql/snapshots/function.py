@@ -16,9 +16,9 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from txndb.errors import OutcomeUnknownError, RetryError, sql_error
-from txndb.errors.retry_causes import RetryCause
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import OutcomeUnknownError, RetryError, sql_error
+from txndb.exceptions.retry_causes import RetryCause
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
 from txndb.sql.backup.protected_timestamps import protect_until

@@ -20,7 +20,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, NamedTuple, Protocol
 
-from txndb.errors import InternalError, TxndbError
+from txndb.exceptions import InternalError, TxndbError
 from txndb.resources.scheduler import Scheduler
 from txndb.sql.catalog.descriptors import TableDesc, holds_index_expression
 from txndb.sql.catalog.inheritance import ancestors_of, storage_tables_of

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from txndb.errors import DiskFullError
+from txndb.exceptions import DiskFullError
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.inheritance import storage_tables_of
 from txndb.sql.catalog.leases import CatalogLeases

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import Protocol
 
-from txndb.errors import SqlError, TxndbError
+from txndb.exceptions import SqlError, TxndbError
 
 TextRow = list[str]
 """A row of a result, in which NULL is the empty string."""

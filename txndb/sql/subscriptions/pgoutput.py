@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from txndb.errors import ProtocolError
+from txndb.exceptions import ProtocolError
 
 ROW_EVENTS: Final = {b"I": "INSERT", b"U": "UPDATE", b"D": "DELETE"}
 _TEXT, _NULL, _UNCHANGED = b"tnu"

@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from txndb.errors import ProtocolError, TxndbError
+from txndb.exceptions import ProtocolError, TxndbError
 from txndb.memory.budget import MemoryBudget
 from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.subscriptions.connection import Connection

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from txndb.encoding.keys import group_bucket
-from txndb.errors import FeatureNotSupportedError
+from txndb.exceptions import FeatureNotSupportedError
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import GROUP_KEY_OIDS
 from txndb.sql.catalog.tablespaces import find_tablespace

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ROOT_ROLE_ID, CollationDesc, DatabaseDesc
 from txndb.sql.catalog.names import CatalogNames, collation_name
 from txndb.sql.catalog.virtual import CatalogContext

@@ -11,8 +11,8 @@ from decimal import Decimal
 from functools import partial
 from typing import Final, NoReturn
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.acl.lists import MAINTAIN, item_text

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import FunctionDesc
 from txndb.sql.catalog.extensions import extension_schema, function_qualifier
 from txndb.sql.catalog.names import CatalogNames, function_name, split_name, split_signature

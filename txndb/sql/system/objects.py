@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Final
 
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.definitions.restorer import Restorer
 from txndb.sql.binder.printing import SqlRestorer, definition_sql, view_sql

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.acl.checker import AclChecker

@@ -21,7 +21,7 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import Descriptor
 from txndb.sql.catalog.extensions import unlisted_extensions

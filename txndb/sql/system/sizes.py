@@ -11,8 +11,8 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.bridge import wait, yield_point
 from txndb.sql.catalog.acl.lists import CONNECT, CREATE
 from txndb.sql.catalog.descriptors import (

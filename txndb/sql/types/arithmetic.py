@@ -13,8 +13,8 @@ import math
 from collections.abc import Callable
 from typing import Final, NoReturn
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.types.casts import int2_of, int4_of, int8_of
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar

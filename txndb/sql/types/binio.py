@@ -12,8 +12,8 @@ from functools import partial
 from typing import Final
 
 from txndb.encoding.values import with_bounds
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.large_values import PART_BYTES, joined, paced
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext

@@ -6,8 +6,8 @@ import base64
 import binascii
 import re
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.large_values import (
     check_room,
     converted,

@@ -21,8 +21,8 @@ from typing import Final, Literal
 import msgspec
 
 from txndb.encoding.values import BoundedArray, with_bounds
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.kinds import Kind
 from txndb.sql.large_values import PART_BYTES, paced

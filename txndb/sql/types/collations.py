@@ -13,8 +13,8 @@ from zlib import crc32
 
 import msgspec
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.types import icu
 from txndb.text.deferred_pattern import DeferredPattern
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, Protocol
 
-from txndb.errors import FeatureNotSupportedError, InternalError
+from txndb.exceptions import FeatureNotSupportedError, InternalError
 from txndb.primitives.datum import Datum
 from txndb.sql.types.postgres_versions import BY_MAJOR, POSTGRES_15, PostgresVersion
 from txndb.sql.types.tid import Ctids

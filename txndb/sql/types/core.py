@@ -23,8 +23,8 @@ from typing import Any, Final, NamedTuple, ParamSpec
 import msgspec
 
 from txndb.encoding.values import BoundedArray, with_bounds
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.types import cubes, embeddings, hstore, ltree, points, typmods, xmltext
 from txndb.sql.types import representations as values

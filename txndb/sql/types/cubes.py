@@ -12,8 +12,8 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NoReturn
 
 from txndb.encoding.keys import encode_float, encode_int
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.large_values import check_length
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.numeric.floats import format_float

@@ -15,8 +15,8 @@ from typing import Any, Final
 
 import msgspec
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.numeric.floats import format_float4

@@ -7,8 +7,8 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 
 _BYTES_SHOWN_MAX: Final = 8
 

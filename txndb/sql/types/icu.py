@@ -11,8 +11,8 @@ from collections.abc import Callable
 from functools import cache, cached_property, lru_cache
 from typing import Any, Final
 
-from txndb.errors import FeatureNotSupportedError, InternalError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, InternalError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.large_values import LONG_INPUT_LENGTH, check_length, check_room, pause
 
 _SUFFIXES: Final = ("", *(f"_{major}" for major in range(54, 200)))

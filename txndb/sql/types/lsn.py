@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.text.deferred_pattern import DeferredPattern
 
 LSN_BYTES: Final = 8

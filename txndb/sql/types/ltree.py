@@ -11,8 +11,8 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.large_values import paced, pause, text_cache
 from txndb.sql.types.representations import Representation, ValueKind, bad_binary, decode_text
 from txndb.sql.types.text.lettercase import lower

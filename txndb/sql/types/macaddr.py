@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 
 _SHORT_FORMS: Final = re.compile(
     r"x{1,2}([:-])(x{1,2}\1){4}x{1,2}|x{6}[:-]?x{6}|x{4}([.-])x{4}\3x{4}".replace("x", "[0-9a-fA-F]")

@@ -7,8 +7,8 @@ import struct
 from collections.abc import Callable
 from typing import Final
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.numeric.floats import format_float
 from txndb.sql.types.representations import Representation, ValueKind, bad_binary, invalid_syntax, parse_float

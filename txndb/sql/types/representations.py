@@ -12,8 +12,8 @@ from decimal import Decimal
 from functools import partial
 from typing import Any, Final, NamedTuple, NoReturn
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.kinds import Kind
 from txndb.sql.large_values import LONG_INPUT_LENGTH, paced, pause

@@ -14,8 +14,8 @@ from functools import cache
 from itertools import islice
 from typing import Final, TypeVar
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.whitespace import BLANKS
 from txndb.sql.types.zones import find_zone, named_zones

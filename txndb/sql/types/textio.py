@@ -12,8 +12,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.large_values import joined
 from txndb.sql.types import spellings

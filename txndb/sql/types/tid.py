@@ -17,8 +17,8 @@ import struct
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
-from txndb.errors import LimitError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import LimitError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.resources.limits import HASHED_CTIDS_KEPT, HASHED_CTIDS_MAX
 from txndb.text.deferred_pattern import DeferredPattern

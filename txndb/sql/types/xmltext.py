@@ -18,8 +18,8 @@ from itertools import chain
 from typing import Final, TypeVar
 from xml.parsers import expat
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.large_values import PART_BYTES, Progress, pause
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.corrections import UNCORRECTED

@@ -21,8 +21,8 @@ from io import BytesIO
 from typing import Final
 from zoneinfo import ZoneInfo, available_timezones
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.types.zonenames import ABBREVIATIONS, CHANGING
 from txndb.text.deferred_pattern import DeferredPattern
 

@@ -34,7 +34,7 @@ from zlib import crc32
 
 import msgspec
 
-from txndb.errors import CorruptionError
+from txndb.exceptions import CorruptionError
 
 VERSION: Final = 1
 SEGMENT_MAGIC: Final = b"TXRL"

@@ -28,7 +28,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from txndb.errors import CorruptionError, DiskFullError, InternalError, StoreError
+from txndb.exceptions import CorruptionError, DiskFullError, InternalError, StoreError
 from txndb.raft.types import Entry
 from txndb.resources.limits import (
     LOG_CACHE_BYTES_MAX,

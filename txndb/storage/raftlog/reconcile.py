@@ -24,7 +24,7 @@ from collections.abc import Container, Mapping
 
 import msgspec
 
-from txndb.errors import CorruptionError
+from txndb.exceptions import CorruptionError
 from txndb.storage.raftlog.log import RaftLog
 from txndb.storage.raftlog.replica import ReplicaLog
 

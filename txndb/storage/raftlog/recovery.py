@@ -26,7 +26,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from txndb.errors import CorruptionError, StoreError
+from txndb.exceptions import CorruptionError, StoreError
 from txndb.storage.disk import Disk
 from txndb.storage.raftlog.format import (
     ENTRY,

@@ -21,7 +21,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Final, Protocol
 
-from txndb.errors import CorruptionError, InternalError
+from txndb.exceptions import CorruptionError, InternalError
 from txndb.raft.types import Entry
 from txndb.storage.raftlog.format import (
     ENTRY,

@@ -12,7 +12,7 @@ from typing import Final, Protocol
 
 from rocksdict import Rdict, ReadOptions
 
-from txndb.errors import InternalError, TxndbError
+from txndb.exceptions import InternalError, TxndbError
 from txndb.storage.engine import Pair
 
 GAP_ENTRIES_MIN: Final = 128

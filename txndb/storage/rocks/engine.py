@@ -50,7 +50,7 @@ from rocksdict import (
 )
 from rocksdict import WriteBatch as RocksBatch
 
-from txndb.errors import CorruptionError, StoreError, TxndbError
+from txndb.exceptions import CorruptionError, StoreError, TxndbError
 from txndb.host.platform import flush_drive_cache, open_files_limit
 from txndb.storage.engine import DELETE, PUT, SortedFile, WriteBatch
 from txndb.storage.rocks.cursor import RocksCursor

@@ -15,7 +15,7 @@ from typing import Final
 
 from rocksdict import Env
 
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.host import platform
 
 STOP_TIMEOUT_S: Final = 1.0

@@ -33,7 +33,7 @@ from typing import Final
 
 import apsw
 
-from txndb.errors import InternalError, StoreError, TxndbError
+from txndb.exceptions import InternalError, StoreError, TxndbError
 from txndb.host.platform import sync_directory
 from txndb.storage.engine import Pair, SortedFile, WriteBatch
 from txndb.storage.sqlite.layers import Layers, Memtable, Page

@@ -13,7 +13,7 @@ import threading
 from pathlib import Path
 from typing import Final
 
-from txndb.errors import StoreError
+from txndb.exceptions import StoreError
 from txndb.host import platform
 
 

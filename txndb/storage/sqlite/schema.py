@@ -24,7 +24,7 @@ from typing import Final
 
 import apsw
 
-from txndb.errors import CorruptionError, StoreError, TxndbError
+from txndb.exceptions import CorruptionError, StoreError, TxndbError
 from txndb.host.platform import sync_directory
 
 DATABASE_NAME: Final = "store.db"

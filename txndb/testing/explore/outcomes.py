@@ -7,7 +7,7 @@ from typing import Any, Final
 import msgspec
 
 from txndb.client.errors import Error, InterfaceError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.tools.retryfilter import INJECTED_MESSAGE
 
 _LOST_CONNECTION: Final = ("08", SqlState.ADMIN_SHUTDOWN, SqlState.CANNOT_CONNECT_NOW)

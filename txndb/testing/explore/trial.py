@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any, Final
 
 from txndb.client.waiting import finish
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.testing.clients import Client, in_thread, is_application, run_together
 from txndb.testing.django import close_django_connections, own_django_thread
 from txndb.testing.django_requests import keep_exceptions_apart

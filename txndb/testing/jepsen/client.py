@@ -25,8 +25,8 @@ import msgspec
 
 from txndb.checkers.history import History
 from txndb.client import Error
-from txndb.errors import OutcomeUnknownError, RetryError, SqlError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import OutcomeUnknownError, RetryError, SqlError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.tools.connections import Channel, DriverChannel, StatementResult
 from txndb.workloads.api import ConnectionLostError
 from txndb.workloads.recording import RecordingClient

@@ -29,7 +29,7 @@ from typing import Final, Self
 
 import msgspec
 
-from txndb.errors import DiskFullError, StoreError, UnavailableError
+from txndb.exceptions import DiskFullError, StoreError, UnavailableError
 from txndb.testing import stallable
 from txndb.testing.cluster import faked_clock, write_offset
 from txndb.testing.jepsen.disk import SmallDisk

@@ -29,7 +29,7 @@ from typing import Any, Final
 import msgspec
 
 from txndb.checkers.history import History, Op
-from txndb.errors import StoreError, TxndbError
+from txndb.exceptions import StoreError, TxndbError
 from txndb.resources.limits import STATEMENT_TIMEOUT_US
 from txndb.sim.options import APPLICATION
 from txndb.sim.seeds import derive

@@ -15,7 +15,7 @@ from contextlib import AbstractContextManager, suppress
 from contextvars import Context
 from typing import Final, NamedTuple
 
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.pgwire import backend, frontend
 from txndb.sim.machine.loop import VirtualLoop
 from txndb.testing.clients import Sender

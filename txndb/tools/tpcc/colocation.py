@@ -12,7 +12,7 @@ from typing import Final
 
 from txndb.client import Error
 from txndb.encoding.keys import group_bucket
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.parameters import STORAGE_PARAMETERS
 from txndb.tools.bench_client import Client, NodeAddress, is_txndb
 from txndb.tools.connections import BenchConnection

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from txndb.errors import SqlError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.tools.bench_client import Client
 from txndb.tools.connections import BenchConnection
 from txndb.tools.tpcc.colocation import Router

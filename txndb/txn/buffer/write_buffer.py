@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final
 
 from txndb.encoding.keys import KEY_MAX
-from txndb.errors import LimitError, RetryError
+from txndb.exceptions import LimitError, RetryError
 from txndb.memory.budget import MemoryBudget, MemoryKind, Reservation
 from txndb.memory.shortage import Owner
 from txndb.ranges.api import Write, key_of

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 
-from txndb.errors import OutcomeUnknownError, TxndbError, UnavailableError, reasons
+from txndb.exceptions import OutcomeUnknownError, TxndbError, UnavailableError, reasons
 from txndb.ranges import api
 from txndb.txn import recovery
 from txndb.txn.attempt import Attempt

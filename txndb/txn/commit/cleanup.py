@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final
 
 from txndb.encoding.keys import TABLES
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.txn import recovery

@@ -22,7 +22,7 @@ from operator import itemgetter
 
 from msgspec.structs import replace
 
-from txndb.errors import OutcomeUnknownError, TxndbError, UnavailableError, reasons
+from txndb.exceptions import OutcomeUnknownError, TxndbError, UnavailableError, reasons
 from txndb.primitives.ids import Timestamp, attempt_start, physical_us
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor

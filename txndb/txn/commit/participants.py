@@ -14,7 +14,7 @@ from itertools import islice
 from typing import Final
 
 from txndb.encoding.keys import KEY_MAX
-from txndb.errors import reasons
+from txndb.exceptions import reasons
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Final
 
 from txndb.encoding.keys import TABLES
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.txn.buffer.write_buffer import WriteBuffer
 from txndb.txn.gateway import Gateway
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from txndb.errors import KeyExistsError
+from txndb.exceptions import KeyExistsError
 from txndb.ranges import api
 
 

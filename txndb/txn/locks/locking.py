@@ -11,7 +11,7 @@ from functools import partial
 from itertools import repeat
 from typing import Final
 
-from txndb.errors import (
+from txndb.exceptions import (
     AnswerTooLargeError,
     LimitError,
     LockTimeoutError,

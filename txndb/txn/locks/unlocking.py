@@ -12,7 +12,7 @@ from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import chain
 
-from txndb.errors import reasons
+from txndb.exceptions import reasons
 from txndb.primitives.ids import Token
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor

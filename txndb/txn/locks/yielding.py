@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
-from txndb.errors import SnapshotTooOldError, TxndbError, UnavailableError, reasons
+from txndb.exceptions import SnapshotTooOldError, TxndbError, UnavailableError, reasons
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.txn.attempt import Attempt

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from typing import Final, Protocol
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.txn.api import KeyValue, ScanOptions, Span, SpanBatch

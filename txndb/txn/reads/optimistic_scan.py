@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from txndb.errors import SqlError, reasons
+from txndb.exceptions import SqlError, reasons
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor

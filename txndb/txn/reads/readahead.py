@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from typing import Any, Final
 
-from txndb.errors import best_effort
+from txndb.exceptions import best_effort
 from txndb.ranges import api
 from txndb.resources.limits import SCAN_PAGE_BYTES_MAX
 from txndb.resources.scheduler import for_same_tenant

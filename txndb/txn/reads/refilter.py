@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 
 from txndb.encoding.columns import DecodedColumns
 from txndb.encoding.rows import join_rows
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.storage.mvcc import PAGE_ROWS_MAX, ScanReducer
 from txndb.txn.api import KeyValue, Predicate, ProgramCompiler
 

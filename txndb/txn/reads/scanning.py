@@ -8,7 +8,7 @@ from itertools import filterfalse
 
 from msgspec.structs import replace
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.leaseholder.at_once import RowTest

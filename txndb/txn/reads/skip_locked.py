@@ -11,7 +11,7 @@ from functools import partial
 from itertools import filterfalse, repeat
 from typing import Final
 
-from txndb.errors import LockTimeoutError
+from txndb.exceptions import LockTimeoutError
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
 
-from txndb.errors import AnswerTooLargeError, TxndbError
+from txndb.exceptions import AnswerTooLargeError, TxndbError
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor

@@ -15,8 +15,8 @@ from collections.abc import AsyncIterator, Sequence
 
 import msgspec
 
-from txndb.errors import ConcurrentUpdateError
-from txndb.errors.retry_causes import RetryCause
+from txndb.exceptions import ConcurrentUpdateError
+from txndb.exceptions.retry_causes import RetryCause
 from txndb.primitives.ids import Timestamp
 from txndb.storage.history import Period, Version
 from txndb.txn.api import KeyValue, Lock, ScanOptions, Span, SpanBatch

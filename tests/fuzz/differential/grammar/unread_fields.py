@@ -28,7 +28,7 @@ from tests.fuzz.differential.grammar.productions import is_part_of_rule
 from tests.fuzz.differential.grammar.tables import Tables
 from tests.fuzz.differential.grammar.variations import fragments
 from tests.support.sql.harness import Database, outcome, run_async
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sql.parse import ast
 from txndb.sql.parse.parser import parse_one
 from txndb.sql.parse.walk import nodes_in

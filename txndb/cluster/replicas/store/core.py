@@ -28,7 +28,7 @@ from txndb.cluster.replicas.store.splits import RightHalves
 from txndb.cluster.replicas.store.wake_queue import WakeQueue
 from txndb.cluster.replicas.store.writer import EngineWriter
 from txndb.cluster.wire.messages import Hurry, RaftEnvelope, Recall, YieldRequest
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.primitives.ids import AttemptId, NodeId, RangeId, ReplicaId
 from txndb.raft.types import AnyMessage, Append, Ready, Snapshot, SnapshotMessage
 from txndb.ranges import api

@@ -27,7 +27,7 @@ from txndb.cluster.replicas.store.owner import StoreNode
 from txndb.cluster.replicas.store.slots import Slot
 from txndb.cluster.replicas.store.wake_queue import WakeQueue
 from txndb.cluster.wire.messages import RaftEnvelope
-from txndb.errors import CorruptionError, StoreError
+from txndb.exceptions import CorruptionError, StoreError
 from txndb.primitives.histogram import Histogram
 from txndb.raft import quorum
 from txndb.raft.types import NEVER_US, Entry, Message, Ready, Role, Snapshot, SoftState

@@ -10,7 +10,7 @@ from txndb.cluster.replicas.store.flush_loop import FlushLoop
 from txndb.cluster.replicas.store.owner import StoreNode
 from txndb.cluster.replicas.store.slots import ReplicaTable, Slot
 from txndb.cluster.replicas.store.writer import EngineWriter
-from txndb.errors import CorruptionError
+from txndb.exceptions import CorruptionError
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.ranges import keys
 from txndb.ranges.descriptor import RangeDescriptor, node_of

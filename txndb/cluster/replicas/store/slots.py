@@ -10,7 +10,7 @@ from sortedcontainers import SortedDict
 
 from txndb.cluster.replicas.snapshots import IncomingSnapshot
 from txndb.encoding.keys import KEY_MIN
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.primitives.ids import RangeId
 from txndb.raft.types import Ready
 from txndb.ranges.descriptor import RangeDescriptor

@@ -10,7 +10,7 @@ from txndb.cluster.replicas.store.lifecycle import Lifecycle
 from txndb.cluster.replicas.store.owner import StoreNode
 from txndb.cluster.replicas.store.slots import ReplicaTable, Slot
 from txndb.cluster.replicas.store.writer import EngineWriter
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.primitives.ids import NodeId
 from txndb.raft.types import AnyMessage, Append
 from txndb.ranges.descriptor import RangeDescriptor

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 from txndb.cluster.environment import Environment
 from txndb.cluster.replicas.store.disk_watch import DiskWatch
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.storage.engine import SortedFile, WriteBatch
 from txndb.storage.versioned import VersionedEngine
 

@@ -10,8 +10,8 @@ from contextlib import suppress
 from random import Random
 from typing import Final
 
-from txndb.errors import TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sim.clients import Client, ConnectionLostError, SimConnection
 from txndb.sim.machine.host import SimHost
 

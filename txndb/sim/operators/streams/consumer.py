@@ -13,8 +13,8 @@ from functools import partial
 from random import Random
 from typing import Any, Final
 
-from txndb.errors import TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.pgwire.replication import Keepalive, StatusUpdate, parse_publisher_message
 from txndb.sim.clients import Client, ConnectionLostError, SimConnection
 from txndb.sim.machine.host import SimHost

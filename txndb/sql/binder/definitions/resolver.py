@@ -21,7 +21,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, SqlError
+from txndb.exceptions import FeatureNotSupportedError, SqlError
 from txndb.sql.binder.definitions.constants import stored_value
 from txndb.sql.binder.definitions.tree_format import KIND_OF, SYNTAX_OF
 from txndb.sql.catalog.definitions import Definition, Node, Reference, Value, node, nodes_of, references_in

@@ -16,8 +16,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from txndb.errors import InternalError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import InternalError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.definitions.constants import loaded_value
 from txndb.sql.binder.definitions.former_catalog import former_order, former_source, with_former_type
 from txndb.sql.binder.definitions.tree_format import SYNTAX_OF

@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.scalar.coerce import with_oids
 from txndb.sql.binder.scalar.collations import without_collate_clause

@@ -15,8 +15,8 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.definitions.resolver import list_node, type_node
 from txndb.sql.binder.definitions.restorer import restore, restore_as_statement
 from txndb.sql.binder.modify.arbiters import Arbiters, ConditionalArbiter, infer_arbiters

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Final, cast
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.modify.dml import BoundDml, DmlBinder
 from txndb.sql.binder.modify.fk_relations import use_children, use_parents
 from txndb.sql.binder.modify.returning import bind_returning

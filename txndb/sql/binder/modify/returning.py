@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.modify.targets import DmlTarget
 from txndb.sql.binder.query.from_clause import make_scan
 from txndb.sql.binder.query.queries import QueryBinder

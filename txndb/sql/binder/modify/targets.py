@@ -15,8 +15,8 @@ from typing import Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.definitions.resolver import name_stored_columns
 from txndb.sql.binder.privileges import RelationPrivileges
 from txndb.sql.binder.query.from_clause import make_scan, named_scan

@@ -21,8 +21,8 @@ from typing import Any
 
 import msgspec
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.scalar import functions as fns
 from txndb.sql.binder.scalar.coerce import unify
 from txndb.sql.binder.scalar.expressions import ExprBinder

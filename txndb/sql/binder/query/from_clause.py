@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from txndb.errors import ConcurrentUpdateError, FeatureNotSupportedError, sql_error
-from txndb.errors.retry_causes import RetryCause
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import ConcurrentUpdateError, FeatureNotSupportedError, sql_error
+from txndb.exceptions.retry_causes import RetryCause
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.definitions.resolver import name_derived_columns, name_stored_columns
 from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.query.computed_rows import ComputedRows, bind_computed_rows

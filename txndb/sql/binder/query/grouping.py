@@ -11,8 +11,8 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.query.grouping_sets import group_by_sets
 from txndb.sql.binder.query.joins import PRESENT
 from txndb.sql.binder.scalar.expressions import ExprBinder

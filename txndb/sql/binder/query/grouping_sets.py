@@ -15,8 +15,8 @@ from itertools import chain, combinations, product
 from math import prod
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Aggregate, Col, Const, Expr, Grouping, MakeArray, columns_of

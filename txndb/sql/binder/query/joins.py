@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.definitions.resolver import list_node, type_node
 from txndb.sql.binder.scalar import functions as fns
 from txndb.sql.binder.scalar.coerce import unify

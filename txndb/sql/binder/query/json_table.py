@@ -8,8 +8,8 @@ from typing import cast
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.scalar.functions import CATALOG_ROWS
 from txndb.sql.binder.scalar.json_queries import (
     bind_passing,

@@ -18,8 +18,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.query.inheritance import key_of
 from txndb.sql.binder.query.policies import lockable
 from txndb.sql.binder.scalar.expressions import BindsQueries

@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.definitions.resolver import OWN_TABLE, name_stored_columns
 from txndb.sql.binder.definitions.restorer import restore_as_statement
 from txndb.sql.binder.privileges import RelationPrivileges

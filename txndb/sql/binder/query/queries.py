@@ -13,8 +13,8 @@ from collections.abc import Sequence
 
 import msgspec
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.query.current_of import hidden_keys
 from txndb.sql.binder.query.from_clause import bind_from
 from txndb.sql.binder.query.grouping import (

@@ -10,8 +10,8 @@ from itertools import takewhile
 
 import msgspec
 
-from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.query.cte_search_cycle import SearchCycleColumns
 from txndb.sql.binder.scalar import functions as fns
 from txndb.sql.binder.scalar.coerce import common_type, type_display

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple
 
-from txndb.errors import SqlError, TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.releases.versions import Since
 from txndb.sql.binder.definitions.former_catalog import former_order
 from txndb.sql.binder.query.json_table import bind_json_table, is_json_table

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from txndb.errors import FeatureNotSupportedError
+from txndb.exceptions import FeatureNotSupportedError
 from txndb.sql.plan.expr import Aggregate, Call, Col, Expr, MinMax, Quantified, WindowCall, walk
 from txndb.sql.plan.logical import Aggregation, Logical, Project, SetOp, Shared, Sort, exprs_of, walk_plan
 from txndb.sql.types.core import BOOL

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
-from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.scalar.coerce import coerce, retype, type_display
 from txndb.sql.binder.scalar.collations import input_collation, under_collation, with_derived_collation

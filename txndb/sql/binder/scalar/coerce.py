@@ -18,8 +18,8 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, SqlError, TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.definitions.resolver import type_node
 from txndb.sql.binder.scalar.domains import base_type, find_domain

@@ -16,8 +16,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.scalar.coerce import relabel, retype, type_display
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.definitions import node

@@ -18,8 +18,8 @@ from typing import Any, Protocol
 import msgspec
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, SqlError, TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.releases.versions import Since
 from txndb.sql.binder.scalar import functions as fns

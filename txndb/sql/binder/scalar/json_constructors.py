@@ -12,8 +12,8 @@ from typing import Final, cast
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.scalar.coerce import coerce
 from txndb.sql.binder.scalar.functions import make_function
 from txndb.sql.binder.scalar.json_syntax import (

@@ -12,8 +12,8 @@ from typing import Final, cast
 
 from msgspec.structs import replace
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.scalar.coerce import coerce
 from txndb.sql.binder.scalar.corrections import as_defined
 from txndb.sql.binder.scalar.json_syntax import (

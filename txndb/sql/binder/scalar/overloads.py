@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from txndb.errors import ignoring_expected_errors
+from txndb.exceptions import ignoring_expected_errors
 from txndb.sql import functions as builtin
 from txndb.sql.binder.scalar.functions import SET_RETURNING, argument_names, set_returning
 from txndb.sql.binder.scope import BindContext

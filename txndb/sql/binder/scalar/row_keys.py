@@ -15,8 +15,8 @@ from itertools import count
 from typing import Final
 
 from txndb.encoding.keys import Encoder, key_encoder
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.acl.lists import SELECT

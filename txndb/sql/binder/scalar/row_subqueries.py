@@ -9,8 +9,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from operator import itemgetter
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.scalar import functions as fns
 from txndb.sql.binder.scalar.coerce import unify

@@ -15,7 +15,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError
+from txndb.exceptions import FeatureNotSupportedError
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.scalar.collations import input_collation, under_collation
 from txndb.sql.binder.scalar.functions import GATHER

@@ -14,8 +14,8 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.acl.lists import (
     EXECUTE,
     MAINTAIN,

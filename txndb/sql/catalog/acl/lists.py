@@ -17,8 +17,8 @@ from typing import Final, TypeVar, get_args
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import (
     PUBLIC,
     PUBLIC_SCHEMA_ID,

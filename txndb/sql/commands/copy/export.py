@@ -9,8 +9,8 @@ from contextlib import aclosing
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.activity import CopyStatement
 from txndb.sql.copy.binary import HEADER, TRAILER, row_writer
 from txndb.sql.copy.layout import Layout, copied_columns, layout_of

@@ -13,8 +13,8 @@ from functools import partial
 
 from msgspec.structs import asdict
 
-from txndb.errors import FeatureNotSupportedError, QueryCanceledError, RetryError, SqlError, TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, QueryCanceledError, RetryError, SqlError, TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.modify.targets import has_instead, view_as_table

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.copy.insertion import stored_cells
 from txndb.sql.copy.rows import BadRow, RowBuffer, quote_for_context
 from txndb.sql.executor.codegen import Codegen, Row, batch_project

@@ -7,8 +7,8 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import SubscriptionDesc
 from txndb.sql.catalog.parameters import boolean
 from txndb.sql.ddl.options import given_options

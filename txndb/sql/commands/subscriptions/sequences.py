@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import ColumnDesc, SequenceDesc, SubscriptionDesc, TableDesc
 from txndb.sql.catalog.inheritance import visible_columns
 from txndb.sql.catalog.snapshot import Catalog

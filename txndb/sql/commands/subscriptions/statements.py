@@ -14,8 +14,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.errors import SqlError, TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import SubscriptionDesc
 from txndb.sql.commands.jobs import require_writable

@@ -7,8 +7,8 @@ from typing import TypeVar, cast
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.acl.checker import as_in, denied
 from txndb.sql.catalog.acl.lists import (

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.acl.checker import grantor_of, holds_admin, role_name
 from txndb.sql.catalog.descriptors import DATABASE_OWNER_ID, ROOT_ROLE_ID, Membership, RoleDesc
 from txndb.sql.ddl.context import DdlContext

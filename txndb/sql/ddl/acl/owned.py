@@ -6,8 +6,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.acl.checker import as_in
 from txndb.sql.catalog.acl.lists import Owned, revoked, with_lists, with_owner

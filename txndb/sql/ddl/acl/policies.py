@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import PUBLIC, PolicyDesc, TableDesc
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.expressions.definitions import define_policy, unlocated

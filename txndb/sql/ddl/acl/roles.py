@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.acl.checker import grantor_of, role_name
 from txndb.sql.catalog.acl.role_dependencies import role_dependencies
 from txndb.sql.catalog.acl.verifiers import ITERATIONS, SALT_BYTES, Verifier

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, TypeDesc, ViewDesc, undefined_column
 from txndb.sql.catalog.readset import row_types_in

@@ -7,8 +7,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.modify.dml import assign
 from txndb.sql.binder.scalar.domains import find_domain
 from txndb.sql.catalog.descriptors import (

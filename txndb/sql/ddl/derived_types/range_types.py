@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.scalar.coerce import resolve_type_name
 from txndb.sql.binder.scalar.collations import find_collation
 from txndb.sql.binder.scalar.domains import find_domain

@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, SqlError
+from txndb.exceptions import FeatureNotSupportedError, SqlError
 from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.query.queries import QueryBinder
 from txndb.sql.binder.scalar.coerce import coerce

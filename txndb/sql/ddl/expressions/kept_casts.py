@@ -12,8 +12,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from txndb.errors import SqlError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, column_type
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.expressions.definitions import row_binder

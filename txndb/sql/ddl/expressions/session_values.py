@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.definitions import Definition, nodes_of
 from txndb.sql.catalog.descriptors import TableDesc

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.scalar.calls import gives_whole_result, result_type
 from txndb.sql.binder.scalar.overloads import is_determined, visible_functions

@@ -7,8 +7,8 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.scalar.overloads import visible_functions
 from txndb.sql.catalog.acl import lists
 from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, TriggerDesc, ViewDesc

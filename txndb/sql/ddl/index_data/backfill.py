@@ -23,8 +23,8 @@ from msgspec.structs import replace
 
 from txndb.encoding.keys import index_span_of
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import InternalError, RetryError, SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import InternalError, RetryError, SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.ranges import api
 from txndb.resources.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
 from txndb.resources.pool import Pool

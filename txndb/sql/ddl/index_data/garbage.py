@@ -17,7 +17,7 @@ from contextlib import nullcontext
 from typing import Final, NamedTuple
 
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import DiskFullError, LockTimeoutError, RetryError
+from txndb.exceptions import DiskFullError, LockTimeoutError, RetryError
 from txndb.primitives.ids import Timestamp, make_timestamp
 from txndb.sql.catalog.store import garbage_span, parse_garbage_key
 from txndb.txn.api import KV, Lock, ReadView, Txn

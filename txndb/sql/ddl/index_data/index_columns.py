@@ -13,8 +13,8 @@ from contextlib import nullcontext
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.modify.dml import guarded_by_predicates
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.definitions import Definition

@@ -7,8 +7,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql import types
 from txndb.sql.catalog.acl.checker import denied
 from txndb.sql.catalog.acl.lists import REFERENCES

@@ -7,8 +7,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import ColumnDesc, NotNullDesc, TableDesc, recorded
 from txndb.sql.catalog.not_nulls import not_null_column, with_numbered_not_nulls, with_stored_not_nulls
 from txndb.sql.catalog.snapshot import Catalog

@@ -6,8 +6,8 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.scalar.collations import find_collation, user_collation
 from txndb.sql.binder.scope import must_be_here, target_schema_id
 from txndb.sql.catalog.descriptors import CollationDesc, ColumnDesc, TableDesc, TypeDesc, collation_of

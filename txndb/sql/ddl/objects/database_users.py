@@ -11,8 +11,8 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.descriptors import DatabaseDesc
 from txndb.sql.catalog.snapshot import Catalog

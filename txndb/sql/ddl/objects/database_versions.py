@@ -10,8 +10,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.definitions import Node, Value, nodes_of
 from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc, column_type
 from txndb.sql.catalog.templates import BUILT_IN_TEMPLATES

@@ -6,9 +6,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, RetryError, sql_error
-from txndb.errors.retry_causes import RetryCause
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, RetryError, sql_error
+from txndb.exceptions.retry_causes import RetryCause
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import DatabaseDesc, ExtensionDesc, copied, recorded
 from txndb.sql.catalog.large_objects import LargeObjectStore
 from txndb.sql.catalog.parameters import boolean, locale_encoding

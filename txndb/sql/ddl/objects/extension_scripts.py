@@ -12,8 +12,8 @@ from importlib.resources import files
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import (
     PUBLIC,
     ROOT_ROLE_ID,

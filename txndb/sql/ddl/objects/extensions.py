@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ExtensionDesc, TypeDesc
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.objects.types import new_type_place

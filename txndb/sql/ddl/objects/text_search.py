@@ -10,8 +10,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.scope import must_be_here, target_schema_id
 from txndb.sql.catalog.descriptors import (
     PG_CATALOG_OID,

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.scope import must_be_here, target_schema_id
 from txndb.sql.catalog.descriptors import EnumLabel, TypeDesc
 from txndb.sql.catalog.visibility import find_user_type

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.query.inheritance import partition_condition
 from txndb.sql.catalog.descriptors import ColumnDesc, ForeignKeyDesc, TableDesc, table_fields
 from txndb.sql.catalog.inheritance import (

@@ -7,8 +7,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.modify.dml import bind_default
 from txndb.sql.binder.scalar.expressions import start_of
 from txndb.sql.catalog.descriptors import (

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.printing import in_list_as_array
 from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, NotNullDesc, TableDesc, column_type, copied
 from txndb.sql.catalog.inheritance import inheritable_checks, visible_columns

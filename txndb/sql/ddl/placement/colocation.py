@@ -9,8 +9,8 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.acl.lists import CREATE
 from txndb.sql.catalog.descriptors import GROUP_KEY_OIDS, Group, TableDesc, TablespaceDesc, column_type
 from txndb.sql.catalog.snapshot import Catalog

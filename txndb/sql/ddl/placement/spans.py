@@ -13,8 +13,8 @@ from txndb.encoding.keys import (
     decode_table_prefix,
     encode_int,
 )
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql import types
 from txndb.sql.binder.modify.dml import assign

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from txndb.encoding.keys import GROUP_INDEX_ID
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, Descriptor, TablespaceDesc
 from txndb.sql.catalog.parameters import STORAGE_PARAMETERS
 from txndb.sql.catalog.tablespaces import (

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple, NoReturn
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.acl.lists import noun
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.descriptors import PublishedTable, SchemaDesc, TableDesc, is_unlogged

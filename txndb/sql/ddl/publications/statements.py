@@ -7,8 +7,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import PUBLISHED_ACTIONS, PublicationDesc, PublishedSchema, SchemaDesc
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.ddl.context import DdlContext

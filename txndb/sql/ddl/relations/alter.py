@@ -7,8 +7,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error, statement_name
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error, statement_name
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, holds_index_expression
 from txndb.sql.catalog.not_nulls import with_stored_not_nulls
 from txndb.sql.ddl.context import DdlContext

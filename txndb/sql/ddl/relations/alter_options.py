@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import IndexDesc, SequenceDesc, TableDesc, is_unlogged
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.ddl.context import DdlContext

@@ -6,8 +6,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.modify.targets import simple_source
 from txndb.sql.binder.query.views import query_of_view
 from txndb.sql.catalog.descriptors import SequenceDesc, ViewDesc, undefined_column

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.acl.lists import MAINTAIN
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, recorded
 from txndb.sql.catalog.without_effect import warning

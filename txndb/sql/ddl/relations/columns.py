@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from txndb.errors import TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql import types
 from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.modify.dml import assign, default_of

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.modify.dml import next_value
 from txndb.sql.binder.scalar.coerce import resolve_type_name
 from txndb.sql.binder.scalar.domains import find_domain

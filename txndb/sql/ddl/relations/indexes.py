@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.scalar.collations import find_collation
 from txndb.sql.catalog.descriptors import ColumnDesc, Descriptor, IndexDesc, TableDesc, column_type
 from txndb.sql.catalog.inheritance import children_of, storage_tables_of

@@ -6,8 +6,8 @@ from typing import cast
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.scalar.coerce import resolve_type_name
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, undefined_column
 from txndb.sql.catalog.store import sequence_key

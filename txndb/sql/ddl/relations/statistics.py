@@ -7,8 +7,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.descriptors import StatisticsDesc, TableDesc
 from txndb.sql.catalog.generated_names import generated_name

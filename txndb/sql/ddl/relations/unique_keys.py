@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import INDEX_COMMENT, IndexDesc, TableDesc, is_rowid
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.expressions.virtual_columns import refuse_virtual

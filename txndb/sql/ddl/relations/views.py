@@ -7,8 +7,8 @@ from contextlib import nullcontext
 
 from msgspec.structs import replace
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.definitions.restorer import restore_as_statement
 from txndb.sql.binder.modify.targets import DmlTarget
 from txndb.sql.binder.query.queries import QueryBinder

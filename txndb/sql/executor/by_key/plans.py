@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import msgspec
 
-from txndb.errors import ignoring_expected_errors
+from txndb.exceptions import ignoring_expected_errors
 from txndb.sql.binder.modify.fk_relations import keyed_columns
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.readset import LookupKey

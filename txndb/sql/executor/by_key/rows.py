@@ -7,7 +7,7 @@ from typing import Final, cast
 
 from txndb.encoding.keys import index_span_of
 from txndb.encoding.rows import join_rows
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.executor.by_key.access import (
     IndexInfo,

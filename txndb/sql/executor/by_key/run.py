@@ -21,7 +21,7 @@ from typing import Any, NoReturn, cast
 
 import msgspec
 
-from txndb.errors import ConcurrentUpdateError
+from txndb.exceptions import ConcurrentUpdateError
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import is_bridged
 from txndb.sql.catalog.descriptors import ForeignKeyDesc

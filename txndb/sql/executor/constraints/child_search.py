@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final, cast
 
 from txndb.encoding.keys import prefix_end
-from txndb.errors import LockTimeoutError
+from txndb.exceptions import LockTimeoutError
 from txndb.primitives.datum import Datum
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc, column_type

@@ -22,7 +22,7 @@ from functools import partial
 from itertools import groupby, islice
 from typing import Final, cast
 
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.sql.executor.constraints.foreign_keys import RemovedKeys
 from txndb.sql.executor.constraints.lookahead import (
     NO_LOOKAHEAD,

@@ -22,8 +22,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
-from txndb.errors import ConcurrentUpdateError, InternalError, SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import ConcurrentUpdateError, InternalError, SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.resources.limits import KEY_BYTES_MAX
 from txndb.sql import types

@@ -8,8 +8,8 @@ from itertools import chain, groupby
 from typing import Final
 
 from txndb.encoding.keys import prefix_end
-from txndb.errors import SqlError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.constraints.foreign_keys import Reference, RemovedKeys, check_children, reference_of

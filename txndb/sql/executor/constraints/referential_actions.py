@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.modify.fk_relations import keyed_columns
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, TableDesc

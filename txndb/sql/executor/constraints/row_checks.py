@@ -9,7 +9,7 @@ rows.
 
 from __future__ import annotations
 
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.sql.binder.modify.fk_relations import tested_columns
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.executor.codegen import Row

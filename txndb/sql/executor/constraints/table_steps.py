@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.modify.fk_relations import keyed_columns
 from txndb.sql.catalog.descriptors import TableDesc, column_type
 from txndb.sql.catalog.inheritance import parents_of, positions_in, reshaper

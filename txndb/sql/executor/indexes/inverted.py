@@ -16,8 +16,8 @@ from hashlib import blake2b
 from typing import Final
 
 from txndb.encoding.keys import encode_bytes, encode_int, prefix_end
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, column_type
 from txndb.sql.types import gin_keys, range_keys

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from itertools import groupby
 
-from txndb.errors import ConcurrentUpdateError, InternalError, SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import ConcurrentUpdateError, InternalError, SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.resources.limits import KEY_BYTES_MAX
 from txndb.sql.catalog.descriptors import ViewDesc
 from txndb.sql.catalog.snapshot import Catalog

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Final
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import TableDesc, table_fields
 from txndb.sql.catalog.inheritance import positions_in, reshaper, visible_columns
 from txndb.sql.catalog.partition_bounds import key_types

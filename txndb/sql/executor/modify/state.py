@@ -16,8 +16,8 @@ from collections.abc import Sequence
 from itertools import takewhile
 from typing import Final
 
-from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.inheritance import ancestors_of
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext, RowChanges

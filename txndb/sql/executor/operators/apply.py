@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from decimal import Decimal
 from typing import Any, Final
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext

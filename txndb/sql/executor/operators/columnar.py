@@ -12,7 +12,7 @@ from functools import partial
 from itertools import chain, repeat
 from typing import Any, NamedTuple, cast
 
-from txndb.errors import ColumnarError, SqlError
+from txndb.exceptions import ColumnarError, SqlError
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import Timestamp
 from txndb.sql.bridge import interruptible

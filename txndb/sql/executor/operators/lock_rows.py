@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, Final
 
-from txndb.errors import ConcurrentUpdateError, InternalError
+from txndb.exceptions import ConcurrentUpdateError, InternalError
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import Timestamp
 from txndb.sql.binder.query.inheritance import is_append_rel

@@ -20,7 +20,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequenc
 from contextlib import contextmanager
 from typing import Protocol
 
-from txndb.errors import InternalError, LockTimeoutError
+from txndb.exceptions import InternalError, LockTimeoutError
 from txndb.sql.binder.modify.fk_relations import foreign_keys_to
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import parents_of, positions_in

@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 from msgspec import field
 
 from txndb.encoding.rows import count_rows, join_pages, join_rows, rows_apart
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import PAUSE_ROWS, REQUEST_ROWS, Bindings, ExecContext

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from functools import partial
 from typing import Final
 
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID

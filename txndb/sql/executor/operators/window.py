@@ -15,8 +15,8 @@ from itertools import chain, repeat
 from operator import concat
 from typing import Any, Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import yield_point
 from txndb.sql.executor.codegen import (

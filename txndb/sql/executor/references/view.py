@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TypeVar
 
 from txndb.encoding.keys import index_span_of
-from txndb.errors import RetryError, SnapshotTooOldError
-from txndb.errors.retry_causes import RetryCause
+from txndb.exceptions import RetryError, SnapshotTooOldError
+from txndb.exceptions.retry_causes import RetryCause
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.executor.references.cache import PAGE_PAIRS, IndexCopy, ReferenceCache
 from txndb.txn.api import KeyValue, Lock, ProgramCompiler, ReadView, ScanOptions, Span, SpanBatch

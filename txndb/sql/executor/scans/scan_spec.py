@@ -31,7 +31,7 @@ import msgspec
 
 from txndb.encoding.generated import define
 from txndb.encoding.rows import part_type, reader, written
-from txndb.errors import InternalError, TxndbError
+from txndb.exceptions import InternalError, TxndbError
 from txndb.primitives.datum import Datum
 from txndb.sql import functions as builtin
 from txndb.sql import types

@@ -26,7 +26,7 @@ from typing import Annotated, Any, Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
-from txndb.errors import FeatureNotSupportedError, best_effort
+from txndb.exceptions import FeatureNotSupportedError, best_effort
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.store import BLOCK_ATTEMPTS_MAX, ROWID_KEY, sequence_key, take_block
 from txndb.sql.executor.sequences.counter import BlockUse as BlockUse

@@ -7,8 +7,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.executor.sequences import old_counter
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple, TypeVar
 
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import ROWID
 from txndb.sql.catalog.virtual import SequenceDemand, session_of

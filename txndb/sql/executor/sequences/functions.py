@@ -10,8 +10,8 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Final
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.bridge import CannotWaitError, is_bridged, wait
 from txndb.sql.catalog.acl.lists import SELECT, UPDATE, USAGE
 from txndb.sql.catalog.descriptors import SequenceDesc

@@ -15,7 +15,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, NamedTuple
 
-from txndb.errors import ShutdownError, TxndbError, best_effort
+from txndb.exceptions import ShutdownError, TxndbError, best_effort
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.executor.sequences.cache import Draw, SequenceCache
 

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Container, Coroutine, Iterator
 from typing import Any, Final, NamedTuple
 
-from txndb.errors import best_effort
+from txndb.exceptions import best_effort
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.executor.sequences.cache import Draw, Drawn, SequenceCache
 from txndb.txn.gather import gather

@@ -7,7 +7,7 @@ import pickle
 from io import BytesIO
 from typing import Any, Final, NoReturn, TypeVar
 
-from txndb.errors import InternalError
+from txndb.exceptions import InternalError
 
 C = TypeVar("C", bound=type)
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import PublicationDesc, TableDesc
 from txndb.sql.catalog.inheritance import positions_in
 from txndb.sql.catalog.publications import identity_columns, publications_of, published_as, replica_identity

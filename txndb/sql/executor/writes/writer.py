@@ -21,8 +21,8 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from operator import is_not, itemgetter
 
-from txndb.errors import InternalError, SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import InternalError, SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.resources.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
 from txndb.sql import types

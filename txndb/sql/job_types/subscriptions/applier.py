@@ -20,7 +20,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from txndb.errors import (
+from txndb.exceptions import (
     OutcomeUnknownError,
     QueryCanceledError,
     ShutdownError,

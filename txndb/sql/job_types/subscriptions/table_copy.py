@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator
 from functools import partial
 from typing import Final
 
-from txndb.errors import UnavailableError
+from txndb.exceptions import UnavailableError
 from txndb.sql.catalog.descriptors import TableDesc, column_type
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.catalog.snapshot import Catalog

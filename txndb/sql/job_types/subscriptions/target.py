@@ -6,8 +6,8 @@ from collections.abc import Collection, Sequence
 from itertools import compress
 from typing import Final
 
-from txndb.errors import ProtocolError, SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import ProtocolError, SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, column_type

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
-from txndb.errors import FeatureNotSupportedError
+from txndb.exceptions import FeatureNotSupportedError
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.replacements import Truncation
 from txndb.sql.ddl.drop import truncate_tables

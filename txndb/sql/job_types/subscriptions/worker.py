@@ -21,8 +21,8 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from txndb.errors import InternalError, TxndbError, best_effort, log_if_internal, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import InternalError, TxndbError, best_effort, log_if_internal, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import SubscriptionDesc, TableDesc
 from txndb.sql.catalog.publications import belongs_to_pg_cron

@@ -12,8 +12,8 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Any, Final, NamedTuple, TypeVar
 
-from txndb.errors import ProtocolError, TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import ProtocolError, TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.resources.limits import KEY_BYTES_MAX
 from txndb.sql.executor.codegen import Row, Rows
 from txndb.sql.executor.constraints.constraint_queue import run_after_checks

@@ -6,8 +6,8 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.parse import ast, precedence
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.precedence import Item

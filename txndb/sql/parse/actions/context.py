@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Generic, NoReturn, TypeVar
 
-from txndb.errors import FeatureNotSupportedError, SqlError
+from txndb.exceptions import FeatureNotSupportedError, SqlError
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.objects import BUCKET_COUNT, DEFAULT_BUCKETS
 from txndb.sql.parse.tokens import Token, syntax_error, tokenize

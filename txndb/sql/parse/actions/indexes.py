@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, index_storage, pairs_of
 from txndb.sql.parse.ast.kinds import ObjectKind

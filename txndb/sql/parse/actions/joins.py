@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from txndb.errors import FeatureNotSupportedError
+from txndb.exceptions import FeatureNotSupportedError
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.actions.queries import Row

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.parse import ast, precedence
 from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.precedence import Infix, Item, Postfix, Prefix

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.parse import ast, precedence
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.precedence import Postfix

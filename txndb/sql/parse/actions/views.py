@@ -8,7 +8,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError
+from txndb.exceptions import FeatureNotSupportedError
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, pairs_of
 from txndb.sql.parse.ast.kinds import ObjectKind

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.parse import ast, precedence
 from txndb.sql.parse.actions.context import ParseContext, unsupported
 from txndb.sql.parse.precedence import Postfix

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.ast.queries import Name, Node, Statement, TypeName
 

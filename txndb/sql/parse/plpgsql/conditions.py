@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 
-from txndb.errors import sql_error
-from txndb.errors.conditions import codes_by_condition
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.conditions import codes_by_condition
+from txndb.exceptions.sqlstate import SqlState
 
 
 def is_sqlstate(text: str) -> bool:

@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import TypeOfColumn
 from txndb.sql.parse.plpgsql import tree as pl

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Final, TypeVar
 
-from txndb.errors import SqlError, TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.bridge import yield_point
 from txndb.sql.parse import ast, parse_one
 from txndb.sql.parse.keywords import KEYWORDS

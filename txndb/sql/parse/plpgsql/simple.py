@@ -10,8 +10,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import WithPart
 from txndb.sql.parse.keywords import words

@@ -15,8 +15,15 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from txndb.errors import LockTimeoutError, RetryError, SessionTimeoutError, SqlError, TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import (
+    LockTimeoutError,
+    RetryError,
+    SessionTimeoutError,
+    SqlError,
+    TxndbError,
+    sql_error,
+)
+from txndb.exceptions.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind
 from txndb.memory.holdings import Holdings
 from txndb.sql.catalog.virtual import LockRequest, SessionInfo

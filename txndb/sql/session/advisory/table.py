@@ -28,7 +28,7 @@ from typing import Any, Final, NamedTuple, Protocol
 import msgspec
 
 from txndb.encoding.keys import CLUSTER
-from txndb.errors import (
+from txndb.exceptions import (
     DiskFullError,
     OutcomeUnknownError,
     RetryError,

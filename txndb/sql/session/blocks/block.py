@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors import (
+from txndb.exceptions import (
     FeatureNotSupportedError,
     OutcomeUnknownError,
     QueryCanceledError,
@@ -19,7 +19,7 @@ from txndb.errors import (
     best_effort,
     sql_error,
 )
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind
 from txndb.memory.holdings import Charge, Holdings
 from txndb.primitives.ids import Timestamp

@@ -5,8 +5,8 @@ from __future__ import annotations
 import enum
 from typing import Final
 
-from txndb.errors import InternalError
-from txndb.errors.retry_causes import RetryCause
+from txndb.exceptions import InternalError
+from txndb.exceptions.retry_causes import RetryCause
 from txndb.sql.session.shared.abort_causes import AbortCause, abort_cause
 
 

@@ -14,15 +14,15 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import nullcontext
 from typing import Final, Protocol, TypeVar
 
-from txndb.errors import (
+from txndb.exceptions import (
     InternalError,
     LockTimeoutError,
     RetryError,
     reasons,
     sql_error,
 )
-from txndb.errors.retry_causes import RetryCause
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.retry_causes import RetryCause
+from txndb.exceptions.sqlstate import SqlState
 from txndb.memory.holdings import Charge
 from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.acl.historical import with_privileges_of

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from functools import partial
 from itertools import groupby
 
-from txndb.errors import LockTimeoutError
+from txndb.exceptions import LockTimeoutError
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc
 from txndb.sql.catalog.leases import CatalogLease, Wait
 from txndb.sql.catalog.readset import writers_of

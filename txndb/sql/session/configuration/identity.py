@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from txndb.errors import TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import RoleDesc, plain_role
 from txndb.sql.catalog.name_lists import split_names
 from txndb.sql.catalog.snapshot import Catalog

@@ -12,8 +12,8 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind
 from txndb.memory.holdings import Charge, Holdings
 from txndb.sql.catalog.name_lists import is_name_list, split_names

@@ -18,8 +18,8 @@ import asyncio
 import math
 from typing import Final
 
-from txndb.errors import LockTimeoutError, QueryCanceledError, RetryError, SessionTimeoutError, TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import LockTimeoutError, QueryCanceledError, RetryError, SessionTimeoutError, TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.session.configuration.settings import Settings
 
 Bound = tuple[float, TxndbError]

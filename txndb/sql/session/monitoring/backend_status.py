@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 from functools import lru_cache, partial
 from typing import Final
 
-from txndb.errors import SessionTimeoutError, TxndbError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SessionTimeoutError, TxndbError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind
 from txndb.memory.shortage import SCRATCH, Owner, Readiness
 from txndb.ranges.api import YieldPolicy

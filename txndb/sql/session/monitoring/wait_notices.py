@@ -12,7 +12,7 @@ from collections.abc import Callable
 from operator import methodcaller
 from typing import Final, TypeVar
 
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.activity import ClusterActivity, SessionState
 from txndb.sql.session.api import Notice
 from txndb.sql.session.shared.registry import PendingWait, RegisteredSession, Sessions

@@ -8,8 +8,8 @@ from decimal import Decimal
 from typing import Final, TypeGuard
 
 from txndb.encoding.keys import prefix_end
-from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
 from txndb.sql import functions as builtin

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from txndb.encoding.keys import decode_element, decode_table_prefix, key_decoder
-from txndb.errors import RetryError, SqlError
+from txndb.exceptions import RetryError, SqlError
 from txndb.primitives.datum import Datum
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, column_type

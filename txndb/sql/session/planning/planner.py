@@ -11,8 +11,15 @@ from collections.abc import Callable, Hashable
 from functools import partial
 from typing import Final
 
-from txndb.errors import PLAN_CHANGED, FeatureNotSupportedError, RetryError, SqlError, TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import (
+    PLAN_CHANGED,
+    FeatureNotSupportedError,
+    RetryError,
+    SqlError,
+    TxndbError,
+    sql_error,
+)
+from txndb.exceptions.sqlstate import SqlState
 from txndb.resources.limits import PARAMETERS_MAX
 from txndb.sql.binder.scalar.coerce import LiteralNeededError
 from txndb.sql.binder.scope import BindContext

@@ -26,8 +26,8 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors import SqlError, TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import Timestamp
 from txndb.sql.executor.key_changes import KeyLog

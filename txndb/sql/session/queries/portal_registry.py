@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import TypeVar
 
-from txndb.errors import FeatureNotSupportedError
+from txndb.exceptions import FeatureNotSupportedError
 from txndb.sql.executor.key_changes import KeyChanges, KeyLog
 from txndb.sql.executor.read_committed import StatementView
 from txndb.sql.executor.spill.accounts import LastingAccount

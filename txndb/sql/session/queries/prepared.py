@@ -8,8 +8,8 @@ from functools import partial
 from sys import getsizeof
 from typing import Final, NamedTuple
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind
 from txndb.memory.holdings import Charge, Holdings
 from txndb.sql.catalog.snapshot import Catalog

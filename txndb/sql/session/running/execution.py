@@ -19,7 +19,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, 
 from functools import partial
 from typing import Any, Generic, TypeVar, cast
 
-from txndb.errors import LockTimeoutError
+from txndb.exceptions import LockTimeoutError
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.by_key.run import KeyedRun, KeyedView
 from txndb.sql.executor.codegen import Row

@@ -25,8 +25,8 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Final, cast
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import interruptible
 from txndb.sql.executor.codegen import Row

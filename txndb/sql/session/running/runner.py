@@ -20,8 +20,8 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, SessionTimeoutError, SqlError
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, SessionTimeoutError, SqlError
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import Timestamp
 from txndb.resources.limits import PARAMETERS_MAX

@@ -16,7 +16,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Final
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.executor.spill.stores import RowStore

@@ -5,9 +5,9 @@ from __future__ import annotations
 import enum
 from typing import Final
 
-from txndb.errors import RetryError, TxndbError
-from txndb.errors.retry_causes import RetryCause
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import RetryError, TxndbError
+from txndb.exceptions.retry_causes import RetryCause
+from txndb.exceptions.sqlstate import SqlState
 
 
 class AbortCause(enum.StrEnum):

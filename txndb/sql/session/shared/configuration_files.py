@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.virtual import CatalogContext

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
-from txndb.errors import DiskFullError
+from txndb.exceptions import DiskFullError
 from txndb.sql.catalog.descriptors import encode_descriptor
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext

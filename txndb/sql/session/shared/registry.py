@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
-from txndb.errors import TxndbError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.memory.shortage import Holder
 from txndb.primitives.datum import Datum
 from txndb.ranges.contention import ContentionLog

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 
-from txndb.errors import InternalError, LockTimeoutError, RetryError, TxndbError
+from txndb.exceptions import InternalError, LockTimeoutError, RetryError, TxndbError
 from txndb.sql.bridge import CannotWaitError
 from txndb.sql.executor.by_key.access import NeedsExecutorError
 from txndb.sql.executor.execution_sets import NotASetError

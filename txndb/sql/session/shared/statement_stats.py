@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from txndb.errors.retry_causes import RetryCause
+from txndb.exceptions.retry_causes import RetryCause
 from txndb.primitives.histogram import Histogram
 from txndb.primitives.metric_labels import labeled
 from txndb.sql.catalog.activity import (

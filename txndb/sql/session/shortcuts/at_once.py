@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import Final, cast
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.resources.scheduler import IS_ROUTED
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.by_key.access import Outcome

@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator, Sequence
 from functools import partial
 from typing import Protocol
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.execution_sets import ExecutionSet, Outcomes, may_run_as_set
 from txndb.sql.session.api import Result, command_tag

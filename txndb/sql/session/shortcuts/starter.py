@@ -16,7 +16,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from txndb.errors import SessionTimeoutError, ShutdownError, TxndbError
+from txndb.exceptions import SessionTimeoutError, ShutdownError, TxndbError
 from txndb.sql.parse import ast
 from txndb.sql.session.api import Result
 from txndb.sql.session.ending import leave_shortcut

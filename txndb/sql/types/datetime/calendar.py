@@ -11,8 +11,8 @@ from datetime import date as _date
 from functools import lru_cache
 from typing import Final, NamedTuple, NoReturn
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.types.zones import Zone
 
 DAY_US: Final = 86_400_000_000

@@ -12,8 +12,8 @@ from typing import Final
 
 from cronsim import CronSim, CronSimError
 
-from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 
 LATEST_US: Final = 7000 * 365 * 24 * 3600 * 1_000_000
 """The latest time from which a search may start, so that it stays within the years that Python has."""

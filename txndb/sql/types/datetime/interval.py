@@ -18,8 +18,8 @@ from decimal import ROUND_HALF_EVEN, Decimal
 from typing import Final, NoReturn
 
 from txndb.encoding.values import Interval as Interval
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.types import spellings
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar

@@ -10,8 +10,8 @@ from __future__ import annotations
 import re
 from typing import Final, NoReturn
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, HOUR_US, MONTH_NAMES, SECOND_US
 from txndb.sql.types.whitespace import BLANKS

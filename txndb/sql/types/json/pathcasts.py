@@ -6,8 +6,8 @@ import re
 from decimal import Decimal
 from typing import Any, Final
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.types import typmods
 from txndb.sql.types.json.text import dump
 from txndb.sql.types.numeric import decimals, notation

@@ -11,8 +11,8 @@ from decimal import Decimal
 from json.encoder import encode_basestring
 from typing import Any, Final, NoReturn
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.large_values import PART_BYTES, Progress, check_length, pause, substituted, text_cache
 from txndb.sql.types.json.text import dump
 from txndb.sql.types.numeric import decimals, notation

@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar, clock
 from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US

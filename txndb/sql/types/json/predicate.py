@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.large_values import PART_BYTES, Progress, pause
 from txndb.sql.types.json.access import items, members, opening
 from txndb.sql.types.json.text import check

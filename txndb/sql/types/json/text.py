@@ -20,8 +20,8 @@ from typing import Any, Final, NamedTuple, NoReturn
 import msgspec
 
 from txndb.encoding.keys import encode_bool, encode_decimal, encode_int, encode_str
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.large_values import (
     FEW_PARTS,
     PART_BYTES,

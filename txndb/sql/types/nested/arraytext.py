@@ -12,8 +12,8 @@ from decimal import Decimal
 from typing import Final, NoReturn
 
 from txndb.encoding.values import BoundedArray, with_bounds
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.large_values import (
     ESCAPED_PARTS,

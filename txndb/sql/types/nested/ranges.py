@@ -14,8 +14,8 @@ from decimal import Decimal
 from typing import Any, Final, NamedTuple, NoReturn
 
 from txndb.encoding.keys import encode_decimal, encode_int
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.large_values import text_cache
 from txndb.sql.types.core import SqlType

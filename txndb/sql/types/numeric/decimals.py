@@ -27,8 +27,8 @@ from decimal import (
 )
 from typing import Final, NoReturn
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.types.whitespace import as_keyword
 from txndb.text.deferred_pattern import DeferredPattern
 

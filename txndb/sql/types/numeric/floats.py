@@ -14,8 +14,8 @@ from itertools import count
 from math import frexp, inf, isfinite, ldexp, nextafter, ulp
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.types.numeric import decimals
 
 _SINGLE_BITS: Final = 24

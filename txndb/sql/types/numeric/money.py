@@ -6,8 +6,8 @@ import re
 from decimal import Decimal
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.types.numeric import decimals
 from txndb.text.deferred_pattern import DeferredPattern
 

@@ -6,7 +6,7 @@ import re
 from decimal import Decimal
 from typing import Final
 
-from txndb.errors import SqlError
+from txndb.exceptions import SqlError
 from txndb.sql.types.numeric import decimals
 from txndb.sql.types.whitespace import BLANKS
 

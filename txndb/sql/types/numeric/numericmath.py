@@ -10,8 +10,8 @@ import math
 from decimal import ROUND_HALF_UP, Context, Decimal
 from typing import Final, NoReturn
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.types.numeric import decimals, longmath
 from txndb.sql.types.numeric.decimals import (
     INFINITY,

@@ -13,8 +13,8 @@ from itertools import takewhile
 from math import isfinite
 from typing import Final, NamedTuple
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.large_values import text_cache
 from txndb.sql.types.corrections import UNCORRECTED
 from txndb.sql.types.numeric import decimals

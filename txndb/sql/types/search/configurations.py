@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.large_values import LONG_INPUT_LENGTH
 from txndb.sql.types.search import dictionaries
 from txndb.sql.types.search.dictionaries import DICTIONARIES, LANGUAGES, Dictionary, stem_oid

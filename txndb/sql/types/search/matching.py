@@ -9,8 +9,8 @@ from functools import lru_cache
 from itertools import chain, combinations, pairwise, product
 from typing import Final, NamedTuple
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.large_values import pause, text_cache
 from txndb.sql.types.search import queries, vectors

@@ -14,8 +14,8 @@ from functools import cache
 from importlib import import_module
 from typing import Any, Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.text.deferred_pattern import DeferredPattern
 
 _GERMAN_VOWELS: Final = "aeiouyäöü"

@@ -9,8 +9,8 @@ from operator import itemgetter
 from typing import Final
 
 from txndb.encoding.keys import encode_int
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.large_values import (
     CACHED_LENGTH_MAX,

@@ -12,8 +12,8 @@ from functools import cache, reduce
 from itertools import chain, count, pairwise, repeat
 from typing import Final, Literal, NamedTuple
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.large_values import pause, text_cache
 from txndb.sql.types.search import queries, vectors
 from txndb.sql.types.search.configurations import Configuration

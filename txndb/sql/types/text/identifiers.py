@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.large_values import substituted
 from txndb.sql.types.whitespace import BLANKS
 from txndb.text.deferred_pattern import DeferredPattern

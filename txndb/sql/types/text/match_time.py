@@ -16,8 +16,8 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, TypeVar
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.resources.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import is_bridged, wait
 from txndb.sql.large_values import PAUSING, UNPAUSED_PIECE_STEPS, Pausing, check_room, pause

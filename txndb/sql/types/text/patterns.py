@@ -11,8 +11,8 @@ from functools import partial
 from itertools import takewhile
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.large_values import PART_BYTES, check_length, check_room, paced, pause, text_cache
 from txndb.sql.types.text.lettercase import lower
 from txndb.sql.types.text.match_time import timed

@@ -19,8 +19,8 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Final, NamedTuple, TypeAlias, TypeVar
 
-from txndb.errors import SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.large_values import pause, text_cache
 from txndb.sql.types.corrections import UNCORRECTED
 from txndb.sql.types.text.lazy_regexes import LazyMatch, LazyPattern

@@ -7,8 +7,8 @@ import re
 from collections.abc import Sized
 from typing import Final
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.large_values import (
     CACHED_LENGTH_MAX,
     CHUNK_PARTS,

@@ -7,8 +7,8 @@ from itertools import filterfalse
 from operator import methodcaller
 from typing import AnyStr, Final, NoReturn
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.large_values import (
     CACHED_LENGTH_MAX,

@@ -6,8 +6,8 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, SqlError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.large_values import check_length, pause, text_cache
 from txndb.sql.types.xpath.tree import TEXTS, NodeKind
 from txndb.text.deferred_pattern import DeferredPattern

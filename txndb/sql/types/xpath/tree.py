@@ -14,8 +14,8 @@ from xml.parsers import expat
 
 import msgspec
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.large_values import CACHED_LENGTH_MAX, converted, joined, paced, pause, text_cache
 from txndb.sql.types.corrections import UNCORRECTED
 from txndb.sql.types.xmlnames import NameEscapes

@@ -14,8 +14,8 @@ from typing import NamedTuple, cast
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.catalog.descriptors import Descriptor, ForeignKeyDesc, IndexDesc, TableDesc, TriggerDesc
 from txndb.sql.catalog.inheritance import hierarchy_of, positions_in, table_of, visible_columns

@@ -11,8 +11,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions import FeatureNotSupportedError, sql_error
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import INDEX_DEFINITION, IndexDesc, TableDesc, copied, recorded
 from txndb.sql.catalog.inheritance import parent_index, parents_of, table_of

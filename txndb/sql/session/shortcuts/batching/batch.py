@@ -22,7 +22,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import Final, Protocol
 
-from txndb.errors import (
+from txndb.exceptions import (
     InternalError,
     KeyExistsError,
     OutcomeUnknownError,

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, NoReturn, Protocol
 
-from txndb.errors import InternalError, TxndbError
+from txndb.exceptions import InternalError, TxndbError
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import ForeignKeyDesc
 from txndb.sql.catalog.leases import Age

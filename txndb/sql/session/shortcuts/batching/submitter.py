@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from txndb.errors import TxndbError
+from txndb.exceptions import TxndbError
 from txndb.sql.executor.sequences.functions import DrawNeededError
 from txndb.sql.session.api import Result, command_tag
 from txndb.sql.session.context import SessionContext

@@ -1,24 +1,22 @@
-"""The exception hierarchy of txndb.
+"""The exceptions that a node raises.
 
 Each class declares its SQLSTATE, and whether retrying the transaction may help (`retryable`), as class keyword
 arguments. Ordinary errors in a user's statement are created with `sql_error(sqlstate, …)`, which returns a `SqlError`.
 Errors that txndb's own code needs to catch have their own classes. The attributes follow PostgreSQL's error fields
 (protocol chapter "Error and Notice Message Fields").
 
-Programs also find the driver's exception classes here, such as `UniqueViolation`, because psycopg has them in a module
-of this name.
+Programs never see these classes. The driver has its own, in `txndb.errors`.
 """
 
 from __future__ import annotations
 
-import importlib
 import logging
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any, ClassVar, Self
 
-from txndb.errors.retry_causes import RetryCause
-from txndb.errors.sqlstate import SqlState
+from txndb.exceptions.retry_causes import RetryCause
+from txndb.exceptions.sqlstate import SqlState
 
 PLAN_CHANGED = "cached plan must not change result type"
 """The 0A000 message for a statement whose result columns have changed since it was prepared."""
@@ -315,11 +313,3 @@ class ColumnarQueryError(ColumnarError):
 
 class ColumnarMemoryError(ColumnarError):
     """A DuckDB query ran out of memory, even with spilling to disk."""
-
-
-def __getattr__(name: str) -> Any:
-    """Import an exception class of the driver, or its function `lookup`, on first use (PEP 562)."""
-    if name == "lookup" or name[:1].isupper():
-        with suppress(KeyError):
-            return importlib.import_module("txndb.client.errors").exported(name)
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

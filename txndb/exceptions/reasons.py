@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from txndb.errors import RetryError
-from txndb.errors.retry_causes import MESSAGES, RetryCause
+from txndb.exceptions import RetryError
+from txndb.exceptions.retry_causes import MESSAGES, RetryCause
 
 _CAUSES: Final[dict[str, RetryCause]] = {}
 
