@@ -36,9 +36,16 @@ _SET_UP: Final = (
     "CREATE TABLE steps (position int PRIMARY KEY, runid bigint, step int, username text DEFAULT session_user)",
     f"""CREATE PROCEDURE work() LANGUAGE plpgsql AS $$
     DECLARE
-        own bigint := (SELECT max(runid) FROM cron.job_run_details WHERE job_pid = pg_backend_pid());
+        own bigint;
         taken int;
     BEGIN
+        LOOP  -- The run's row comes late if the history was locked at its start.
+            SELECT max(runid) INTO own FROM cron.job_run_details
+            WHERE job_pid = pg_backend_pid() AND status = 'running';
+            EXIT WHEN own IS NOT NULL;
+            COMMIT;
+            PERFORM pg_sleep(0.5);
+        END LOOP;
         FOR step IN 1..{_STEPS} LOOP
             COMMIT;
             PERFORM pg_sleep(0.5);

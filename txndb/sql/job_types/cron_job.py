@@ -66,13 +66,14 @@ class RunStarter:
         self._job_id = cron_job_id
         self._process_id = process_id
         self._backlog = Backlog(extension_id)
+        self._may_defer = False
+        """Whether the transaction has got past the other nodes, so that a lock in its way is probably a user's."""
 
     async def start(self) -> StartedRun | None:
-        may_defer = _may_defer(self._session)
         try:
-            return await with_tables(self._session, self._start_in_tables, gives_way=may_defer)
+            return await with_tables(self._session, self._start_in_tables)
         except (LockTimeoutError, _HasBacklog):
-            if not may_defer:
+            if not self._may_defer:
                 raise
         job, read_ts = await with_tables(self._session, self._read_unlocked, read_only=True)
         if job is None:
@@ -83,15 +84,19 @@ class RunStarter:
         if not await tables.is_installed(self._extension_id):
             return None
         txn = tables.block.write_txn(APPLICATION_NAME)
-        if await self._backlog.read_start(txn, self._job_id):
+        self._may_defer = False
+        has_backlog = bool(await self._backlog.read_start(txn, self._job_id))
+        if await is_running(txn, self._database_id, self._job_id):
+            return None
+        has_backlog = has_backlog or bool(await self._backlog.read_runs(txn, self._job_id, 1))
+        self._may_defer = has_backlog or _may_defer(self._session)
+        if has_backlog:
             raise _HasBacklog
+        if self._may_defer:
+            tables.give_way()
         job = await tables.read_job(self._job_id)
         if job is None or (start := self._start_if_due(job)) is None:
             return None
-        if await is_running(txn, self._database_id, job.id):
-            return None
-        if await self._backlog.read_runs(txn, job.id, 1):
-            raise _HasBacklog
         run_id = await tables.new_run_id()
         await tables.record_start(job, start)
         await tables.add_run(job.id, run_id, self._history_of(job, start))

@@ -108,6 +108,10 @@ class CronTables:
         source = make_source(self._session.services, sql, lift=False)
         return (await self._session.run_inner(source, params, self.block)).rows
 
+    def give_way(self) -> None:
+        """From now on, soon fail with `LockTimeoutError` where the transaction meets a lock."""
+        self.block.limit_waits(_SHORT_WAIT_US, _LOCK_WAIT_US)
+
     async def is_installed(self, extension_id: int) -> bool:
         """Whether the extension still exists. Otherwise tables of the same names would be a user's."""
         catalog = await self.block.catalog_use.tracking_catalog()
@@ -279,8 +283,11 @@ async def with_tables(
 
     async def attempt(block: Block) -> T:
         block.set_isolation("serializable", session.context.info.has_snapshot_isolation)
-        block.limit_waits(_SHORT_WAIT_US if gives_way else _LOCK_WAIT_US, _LOCK_WAIT_US)
-        return await work(CronTables(session, block))
+        block.limit_waits(_LOCK_WAIT_US, _LOCK_WAIT_US)
+        tables = CronTables(session, block)
+        if gives_way:
+            tables.give_way()
+        return await work(tables)
 
     async def transact() -> T:
         return await session.transactions.autocommit(attempt, read_only=read_only)
