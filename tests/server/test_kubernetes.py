@@ -118,7 +118,7 @@ def test_first_pod_founds_a_cluster_only_until_the_backup_volume_has_its_marker(
     stateful_set = stateful_set_in(render(EVERYTHING).stdout.replace("/backups", str(tmp_path)))
     (container,) = stateful_set["template"]["spec"]["containers"]
     container["args"][0] = container["args"][0].replace("/encryption/key", __file__)
-    first = options_of(stateful_set, tmp_path, HOSTNAME="db-txndb-0")
+    first = options_of(stateful_set, tmp_path, HOSTNAME="db-0")
     assert first["init"]
     first["ready_file"].touch()
-    assert not options_of(stateful_set, tmp_path, HOSTNAME="db-txndb-0")["init"]
+    assert not options_of(stateful_set, tmp_path, HOSTNAME="db-0")["init"]

@@ -102,7 +102,7 @@ def test_traceback_in_a_node_log_is_reported(tmp_path: Path) -> None:
     log.write_text(
         f'{STAMP} well\n{STAMP} connection 3 ended by a fault\nTraceback (most recent call last):\n  File "x"\n'
         f"KeyError: 5\n\nDuring handling of the above exception, another exception occurred:\n\nTraceback (most\n"
-        f'  File "y"\ntxndb.errors.InternalError: half\n{STAMP} goes on\n'
+        f'  File "y"\ntxndb.exceptions.InternalError: half\n{STAMP} goes on\n'
     )
     (found,) = tracebacks([(2, log), (3, tmp_path / "none")])
     assert found == (
@@ -115,6 +115,6 @@ def test_traceback_is_not_reported_when_a_node_stops_on_a_fatal_storage_error(tm
     log.write_text(
         f'{STAMP} Exception in callback\nhandle: <Handle>\nTraceback (most recent call last):\n  File "x"\n'
         "Exception: IO error: No space left\n\nThe above exception was the direct cause of the following exception:\n"
-        f'\nTraceback (most recent call last):\n  File "y"\ntxndb.errors.StoreError: a write failed\n{STAMP} fatal: …\n'
+        f'\nTraceback (most recent call last):\n  File "y"\ntxndb.exceptions.StoreError: a write failed\n{STAMP} fatal: …\n'
     )
     assert tracebacks([(1, log)]) == []
