@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.sql.other_icu import change_finnish_keys
-from txndb.cluster.collations import CollationMonitor, CollationReport
+from txndb.cluster.collations import REPORT, CollationMonitor, CollationReport
 from txndb.exceptions import TxndbError
 from txndb.sql.catalog import key_versions
 from txndb.sql.collation_check import SAMPLE_WAIT_S, CollationCheck
@@ -105,7 +105,7 @@ def test_node_whose_icu_mismatches_an_index_is_unhealthy_if_a_peer_has_the_match
         return CollationReport("ICU 1.0", outdated_count=0)
 
     world = world_with_index()
-    world.node(1).member_calls.answer("collations", bool, report)  # Simulated nodes share one library.
+    world.node(1).member_calls.answer(REPORT, report)  # Simulated nodes share one library.
     change_finnish_keys(monkeypatch)
     world.restart(2)
     world.wait(8)

@@ -56,7 +56,7 @@ def test_concurrent_update(world):
 
 def test_gateway_misses_the_reclaim_of_a_new_leader(world):
     client = Client(world, 2, READ_COMMITTED, UPDATE)
-    world.node(2).member_calls.answer(reclaims.SUBJECT, object, lambda _: asyncio.sleep(5))
+    world.node(2).member_calls.answer(reclaims.REPORT, lambda _: asyncio.sleep(5))
     world.restart(1)
     world.at(2, "TABLE t")
     assert_fails(world, client, "COMMIT", RetryCause.LEADER_CHANGE)
@@ -64,7 +64,7 @@ def test_gateway_misses_the_reclaim_of_a_new_leader(world):
 
 def test_gateway_misses_a_reclaim_during_the_commit(world):
     client = Client(world, 2, READ_COMMITTED, UPDATE)
-    world.node(2).member_calls.answer(reclaims.SUBJECT, object, lambda _: asyncio.sleep(5))
+    world.node(2).member_calls.answer(reclaims.REPORT, lambda _: asyncio.sleep(5))
     world.pause(1)
     assert_fails(world, client, "COMMIT", RetryCause.LEADER_CHANGE)
 

@@ -22,7 +22,7 @@ from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.fuzz.baseline import BASELINE_SETUP, read_baseline
 from tests.support.fuzz.budget import budget
 from tests.support.fuzz.damage import damaged
-from txndb.cluster.members.membership import decode_join_response, encode_join
+from txndb.cluster.members.joining import JOIN
 from txndb.cluster.node import Node
 from txndb.cluster.replicas.snapshots import SnapshotHeader
 from txndb.cluster.wire.envelopes import Chain
@@ -167,7 +167,7 @@ def test_node_with_a_negative_id_cannot_join_the_cluster() -> None:
         for _, method, payload in recorder.calls
         if method == "join"
     ]
-    invalid_request = encode_join(replace(joins[-1], node=NodeId(-1)))
+    invalid_request = JOIN.question.encode(replace(joins[-1], node=NodeId(-1)))
     recorder.world.run(try_call(recorder.world.node(1), "join", invalid_request))
     assert -1 not in recorder.world.node(1).membership.members
 
@@ -185,6 +185,6 @@ def test_decoding_a_corrupt_cluster_join_response_succeeds_or_raises_protocol_er
     for answer in join_answers():
         for _ in range(40):
             try:
-                decode_join_response(damaged(rng, answer))
+                JOIN.decode_answer(damaged(rng, answer))
             except ProtocolError as error:
                 assert error.message

@@ -18,19 +18,16 @@ from typing import Final
 
 import msgspec
 
-from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.placement.tables import Rows, parse_column
 from txndb.cluster.role import NodeRole
+from txndb.cluster.wire.member_calls import Call
 from txndb.primitives.ids import NodeId, RangeId
 from txndb.sql.catalog.buckets import group_boundaries
 from txndb.sql.catalog.descriptors import Group
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import INTERNAL, VirtualTable
-from txndb.txn.gather import gather
 
 FRESH_US: Final = 2_000_000
-TIMEOUT_US: Final = 1_000_000
-_SUBJECT: Final = "bucket leases"
 _COLUMNS: Final = "tablespace:name bucket:int4 range_id leaseholder sql_address:text load"
 
 
@@ -45,19 +42,21 @@ class BucketLease(msgspec.Struct, frozen=True, array_like=True, gc=False):
     load: int
 
 
+_SURVEY: Final = Call("bucket leases", list[Group], list[BucketLease], timeout_us=1_000_000)
+
+
 class BucketLeases:
     """Surveys the leases of all buckets for this node's sessions, and answers the surveys of other nodes."""
 
-    def __init__(self, node: NodeRole, store_pool: StorePool) -> None:
+    def __init__(self, node: NodeRole) -> None:
         self._node = node
-        self._store_pool = store_pool
         self._survey: asyncio.Task[None] | None = None
         self._groups: set[Group] = set()
         """The groups that the last survey covered."""
         self._stale_us = 0
         self._leases: dict[tuple[int, int], BucketLease] = {}
         """By group id and bucket, the lease of the busiest range, with the load of the whole bucket."""
-        node.member_calls.answer(_SUBJECT, list[Group], self._on_survey)
+        node.member_calls.answer(_SURVEY, self._on_survey)
 
     def table(self) -> VirtualTable:
         """Return the virtual table to register."""
@@ -92,18 +91,12 @@ class BucketLeases:
 
     async def _ask_members(self, groups: list[Group]) -> None:
         node = self._node
-        members = sorted([node.node, *filter(self._store_pool.is_live, node.live_peers)])
-        answers = await gather(
-            [
-                node.member_calls.ask(member, _SUBJECT, groups, list[BucketLease], TIMEOUT_US)
-                for member in members
-            ]
-        )
-        self._leases = _busiest_by_bucket(lease for answer in answers for lease in answer or ())
+        answers = await node.member_calls.ask_all(_SURVEY, groups)
+        self._leases = _busiest_by_bucket(lease for answer in answers.values() for lease in answer)
         self._groups = set(groups)
         self._stale_us = node.env.time.monotonic_us() + FRESH_US
 
-    async def _on_survey(self, groups: list[Group]) -> list[BucketLease]:
+    def _on_survey(self, groups: list[Group]) -> list[BucketLease]:
         return [lease for group in groups for lease in self._own_leases(group)]
 
     def _own_leases(self, group: Group) -> Iterator[BucketLease]:

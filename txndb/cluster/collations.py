@@ -11,18 +11,17 @@ from typing import Final
 import msgspec
 
 from txndb.cluster.role import NodeRole
+from txndb.cluster.wire.member_calls import NOTHING, Call
 from txndb.exceptions import TxndbError
 from txndb.primitives.ids import NodeId
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.collation_check import CollationCheck
 from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.types import icu
-from txndb.txn.gather import gather
 
 ROUND_US: Final = 3_000_000
 """The pause between rounds while there is a mismatch or an unchecked index."""
 IDLE_ROUND_US: Final = 60_000_000
-_SUBJECT: Final = "collations"
 _NAMED_MAX: Final = 8
 
 
@@ -31,6 +30,9 @@ class CollationReport(msgspec.Struct, frozen=True, array_like=True):
 
     library: str
     outdated_count: int
+
+
+REPORT: Final = Call("collations", NOTHING, CollationReport)
 
 
 class CollationMonitor:
@@ -47,7 +49,9 @@ class CollationMonitor:
         self._reports: dict[NodeId, CollationReport] = {}
         self._last_round_us: int | None = None
         self._is_running = False
-        node.member_calls.answer(_SUBJECT, bool, self._on_question)
+        node.member_calls.answer(
+            REPORT, lambda _: CollationReport(icu.library_fingerprint(), self.outdated_count)
+        )
 
     def on_catalog(self, catalog: Catalog) -> None:
         """Remember the newest catalog that the node has loaded, whose indexes the next check examines."""
@@ -113,15 +117,7 @@ class CollationMonitor:
 
     async def _ask_peers(self) -> None:
         self._peers = sorted(self._node.live_peers)
-        calls = [
-            self._node.member_calls.ask(peer, _SUBJECT, question=True, answer=CollationReport)
-            for peer in self._peers
-        ]
-        reports = zip(self._peers, await gather(calls), strict=True)
-        self._reports = {peer: report for peer, report in reports if report is not None}
-
-    async def _on_question(self, _: bool) -> CollationReport:
-        return CollationReport(icu.library_fingerprint(), self.outdated_count)
+        self._reports = await self._node.member_calls.ask_all(REPORT, None, self._peers)
 
     def _differing_peers(self) -> dict[NodeId, CollationReport]:
         return {

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final, Protocol
-
-import msgspec
 
 from txndb.cluster.clocks import bound, lowering
 from txndb.cluster.clocks import watch as clockwatch
@@ -15,10 +14,10 @@ from txndb.cluster.locks import hurries, probes, recalls, yield_requests
 from txndb.cluster.members import advertised, claim, host_clock, joining, version
 from txndb.cluster.members.silence import SilentPeers
 from txndb.cluster.placement.placement import Placement
+from txndb.cluster.replicas import consistency
 from txndb.cluster.role import NodeRole
-from txndb.cluster.sql import activity, tracer
 from txndb.cluster.sql.layer import SqlNode
-from txndb.cluster.wire import member_calls, relayed_calls
+from txndb.cluster.wire import relayed_calls
 from txndb.cluster.wire.messages import (
     AliveQuery,
     AliveReply,
@@ -29,6 +28,8 @@ from txndb.cluster.wire.messages import (
     Descriptors,
     Hurry,
     Item,
+    JoinRequest,
+    JoinResponse,
     KvRequest,
     KvResponse,
     Members,
@@ -50,10 +51,7 @@ from txndb.cluster.wire.messages import (
     YieldRefusal,
     YieldRequest,
 )
-from txndb.exceptions import (
-    ProtocolError,
-    reasons,
-)
+from txndb.exceptions import reasons
 from txndb.primitives.ids import NodeId
 from txndb.raft.support import NodeHeartbeat, NodeHeartbeatReply
 from txndb.ranges import api
@@ -69,7 +67,6 @@ class ReceivingNode(NodeRole, host_clock.HostClockNode, Protocol):
     clock_keeper: ClockKeeper
     cluster_id: bytes
     is_closed: bool
-    member_calls: member_calls.MemberCalls
     placement: Placement
     relayed_calls: relayed_calls.RelayedCalls
     silent_peers: SilentPeers
@@ -139,14 +136,14 @@ def _on_call_status(node: ReceivingNode, sender: NodeId, item: CallStatus) -> No
 
 
 def _on_clock_query(node: ReceivingNode, sender: NodeId, item: ClockQuery) -> None:
-    node.send(sender, ClockReply(item, _read_clock(node)))
+    node.send(sender, ClockReply(item, clockwatch.READING.answer.encode(_read_clock(node))))
 
 
 def _on_clock_reply(node: ReceivingNode, sender: NodeId, item: ClockReply) -> None:
-    node.clock_keeper.queries.on_reply(sender, item)
+    node.pending_requests.on_reply(sender, item.query.number, item)
 
 
-def _read_clock(node: ReceivingNode) -> bytes:
+def _read_clock(node: ReceivingNode) -> clockwatch.ClockReading:
     return node.clock_keeper.reading(cluster_id=node.cluster_id, has_room=node.has_room)
 
 
@@ -203,7 +200,7 @@ def _on_sequence_request(node: ReceivingNode, sender: NodeId, item: SequenceRequ
 
 
 def _on_sequence_response(node: ReceivingNode, sender: NodeId, item: SequenceResponse) -> None:
-    node.sql.sequence_peers.on_response(item)
+    node.pending_requests.on_reply(sender, item.request_id[1], item)
 
 
 def _on_relayed(node: ReceivingNode, sender: NodeId, item: Relayed) -> None:
@@ -252,43 +249,31 @@ ITEM_HANDLERS: Final[dict[type[Item], Callable[[ReceivingNode, NodeId, Any], Non
 }
 
 
-async def answer_call(node: ReceivingNode, method: str, payload: bytes) -> bytes:
-    """Answer a unary call. Raises `ProtocolError` for an unknown method."""
-    if method == joining.JOIN_METHOD:
-        answer = await node.membership.admit(node, node.clock_bound, payload)
+def answer_bare_calls(node: ReceivingNode) -> None:
+    """Register the handlers of the components that work before their node is a member."""
+
+    async def admit(request: JoinRequest) -> JoinResponse:
+        response = await node.membership.admit(node, node.clock_bound, request)
         # Without this sync, a power loss could make this member forget the node that it admitted, and raise the
         # clock error bound without it (T1).
         await node.store.writer.sync()
-        return answer
-    if method == bound.METHOD:
-        return await node.clock_bound.on_call(payload)
-    if method == lowering.METHOD:
-        return await node.clock_keeper.lowering.on_call(payload)
-    if method == version.METHOD:
-        return await node.version.on_call(payload)
-    if method == clockwatch.METHOD:
-        return _read_clock(node)
-    if method == member_calls.METHOD:
-        return await node.member_calls.on_call(payload)
-    if method == relayed_calls.METHOD:
-        return await node.relayed_calls.on_call(payload)
-    if method == host_clock.METHOD:
-        return host_clock.answer(node, payload)
-    if method == claim.METHOD:
-        return claim.answer_claim(node.cluster_id, node.node, node.membership.members, payload)
-    if method == activity.METHOD:
-        return node.sql.activity_collector.on_call(payload)
-    if method == tracer.METHOD:
-        return node.sql.tracer.on_call(payload)
-    if method == joining.CLUSTER_ID_METHOD:
-        return node.cluster_id
-    if method == "debug.checksums":
-        return msgspec.json.encode(
-            {
-                str(range_id): [index, checksum.hex()]
-                for range_id, (index, checksum) in node.replica_checksums().items()
-            }
-        )
-    if method == advertised.STATUS_METHOD:
-        return msgspec.json.encode(node.status())
-    raise ProtocolError(f"unknown RPC method {method!r}")
+        return response
+
+    def checksums(_: None) -> dict[int, tuple[int, str]]:
+        by_range = node.replica_checksums()
+        return {range_id: (index, checksum.hex()) for range_id, (index, checksum) in by_range.items()}
+
+    answer = node.member_calls.answer
+    answer(joining.JOIN, admit)
+    answer(joining.CLUSTER_ID, lambda _: node.cluster_id)
+    answer(bound.STEP, node.clock_bound.on_call)
+    answer(lowering.STEP, node.clock_keeper.lowering.on_call)
+    answer(version.STEP, node.version.on_call)
+    answer(clockwatch.READING, lambda _: _read_clock(node))
+    answer(relayed_calls.RELAY, node.relayed_calls.on_call)
+    answer(host_clock.WHEREABOUTS, partial(host_clock.answer, node))
+    answer(
+        claim.CLAIM, lambda asked: claim.answer(node.cluster_id, node.node, node.membership.members, asked)
+    )
+    answer(advertised.STATUS, lambda _: node.status())
+    answer(consistency.ALL_CHECKSUMS, checksums)

@@ -27,7 +27,7 @@ from txndb.cluster.clocks.bound import ClockBound
 from txndb.cluster.descriptor_exchange import DescriptorExchange
 from txndb.cluster.environment import Environment
 from txndb.cluster.follower_reads import FollowerReads
-from txndb.cluster.handlers import ITEM_HANDLERS, answer_call
+from txndb.cluster.handlers import ITEM_HANDLERS, answer_bare_calls
 from txndb.cluster.health import Health
 from txndb.cluster.housekeeping.background import TICK_S, BackgroundTasks
 from txndb.cluster.housekeeping.clock_keeper import ClockKeeper
@@ -64,6 +64,7 @@ from txndb.cluster.wire.messages import (
     YieldRequest,
     decode_frame,
 )
+from txndb.cluster.wire.pending import PendingRequests
 from txndb.cluster.wire.routes import Routes
 from txndb.encoding.keys import KEY_MAX, KEY_MIN
 from txndb.exceptions import (
@@ -138,7 +139,8 @@ class Node:
         self.live_peers: dict[NodeId, None] = {}
         self._admitted = False
         self.transactions: dict[bytes, Attempt] = {}
-        self.member_calls = member_calls.MemberCalls(self)
+        self.member_calls = member_calls.MemberCalls(self, self.relayed_calls.call)
+        self.pending_requests = PendingRequests(self.calls.take_number)
         self.handovers = Handovers(self, self.member_calls)
         self._reclaims = Reclaims(self, self.member_calls)
         self.placement = Placement(self, self._on_policy)
@@ -151,11 +153,12 @@ class Node:
         self.compile_program: ProgramCompiler = self.sql.compile_program
         self.clock_keeper = ClockKeeper(self, self.placement)
         self.background_tasks = BackgroundTasks(self, self.placement, self.clock_keeper)
-        self._purge = Purge(self, self.member_calls, self.background_tasks.garbage)
+        self._purge = Purge(self, self.background_tasks.garbage)
         self.split_queue = self.background_tasks.split_queue
         self.health = Health(
             self, self.clock_keeper, self.placement.store_pool, self.sql.collations, self.sql.upgrades
         )
+        answer_bare_calls(self)
         self._store: Store | None = None
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._attempt_counter = 0
@@ -579,10 +582,6 @@ class Node:
             answer,
         )
 
-    async def call_member(self, to: NodeId, method: str, payload: bytes, timeout_us: int) -> bytes:
-        """Make a unary call to another member, through a relay if its route has one."""
-        return await self.relayed_calls.call(to, method, payload, timeout_us)
-
     def ask_descriptors(self, keys: Collection[bytes]) -> None:
         self.descriptor_exchange.ask(keys)
 
@@ -679,6 +678,9 @@ class Node:
     def all_members(self) -> list[Member]:
         return self.membership.snapshot()
 
+    def present_nodes(self) -> set[NodeId]:
+        return self.health.present()
+
     def other_members(self) -> Mapping[NodeId, Member]:
         return self.membership.others()
 
@@ -756,16 +758,13 @@ class Node:
         self.calls.fail_all(peer, "is unreachable")
         self.placement.sender.on_peer_down(peer)
         self.sql.adopter.on_peer_down()
-        self.sql.sequence_peers.on_peer_down(peer)
+        self.pending_requests.on_peer_down(peer)
 
     async def on_call(self, method: str, payload: bytes) -> bytes:
         """Answer a unary call: join, admin, debug. Raises `ProtocolError` for an unknown method or a bad payload."""
         if self.is_closed:
             raise UnavailableError("the node is stopping")
-        try:
-            return await answer_call(self, method, payload)
-        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-            raise ProtocolError(f"invalid payload for method {method!r}: {error}") from error
+        return await self.member_calls.on_call(method, payload)
 
     async def on_snapshot(self, sender: NodeId, header: bytes, chunks: AsyncIterator[bytes]) -> bytes:
         """Receive a snapshot stream from a peer."""

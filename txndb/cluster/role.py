@@ -18,6 +18,7 @@ from txndb.cluster.members.version import ClusterVersion
 from txndb.cluster.replicas.role import HoldingNode
 from txndb.cluster.wire.calls import Calls
 from txndb.cluster.wire.messages import Item, Member
+from txndb.cluster.wire.pending import PendingRequests
 from txndb.cluster.wire.routes import Routes
 from txndb.primitives.ids import NodeId, Timestamp
 from txndb.resources.scheduler import Scheduler
@@ -61,6 +62,7 @@ class NodeRole(HoldingNode, KV, Protocol):
     """A node as its components see it: a gateway, access to the key space, and the environment."""
 
     calls: Calls
+    pending_requests: PendingRequests
     routes: Routes
     loop_watch: LoopWatch
     clock_bound: ClockBound
@@ -109,9 +111,6 @@ class NodeRole(HoldingNode, KV, Protocol):
 
     def send(self, to: NodeId, item: Item) -> None:
         """Queue one message to a peer; dropped when it is down."""
-
-    async def call_member(self, to: NodeId, method: str, payload: bytes, timeout_us: int) -> bytes:
-        """Make a unary call to another member, through a relay if its route has one."""
 
     def send_session(self, to: NodeId, payload: bytes) -> None:
         """Queue a message of the SQL layer to a peer; dropped when it is down."""

@@ -7,15 +7,16 @@ from collections.abc import Iterable
 from typing import Final
 
 from txndb.cluster.node import Node
+from txndb.cluster.wire.member_calls import Call
 from txndb.console.lock_waits import lock_wait_table, missing_sessions, session_state
 from txndb.console.markup import Html, table, tag
-from txndb.console.peers import ask_all
+from txndb.console.peers import missing_notice
 from txndb.console.query import ROWS, Query
 from txndb.console.units import duration, size
 from txndb.memory.budget import MemoryKind
 from txndb.sql.catalog.activity import SessionState
 
-_LOG: Final = "console log"
+_LOG: Final = Call("console log", int, list[str])
 _WORKING_KINDS: Final = tuple(MemoryKind)
 
 
@@ -26,8 +27,7 @@ class ActivityPages:
 
     def __init__(self, node: Node, log: Iterable[str]) -> None:
         self._node = node
-        self._log = log
-        node.member_calls.answer(_LOG, int, self._on_log)
+        node.member_calls.answer(_LOG, lambda count: list(log)[-count:])
 
     async def sessions(self, query: Query) -> object:
         survey = await self._node.sql.services.sessions.survey()
@@ -83,17 +83,14 @@ class ActivityPages:
             pages,
         )
 
-    async def _on_log(self, count: int) -> list[str]:
-        return list(self._log)[-count:]
-
     async def logs(self, query: Query) -> object:
         # One line more than the pages so far can hold shows whether there is a next page.
-        answers = await ask_all(self._node, _LOG, max(1, query.number("page")) * ROWS + 1, list[str])
-        choices = {"all": "All nodes"} | {str(node): f"Node {node}" for node in answers.by_node}
+        answers = await self._node.member_calls.ask_all(_LOG, max(1, query.number("page")) * ROWS + 1)
+        choices = {"all": "All nodes"} | {str(node): f"Node {node}" for node in answers}
         chosen = query.choice("node", choices)
         lines = [
             (line.partition(" "), node)
-            for node, log in answers.by_node.items()
+            for node, log in answers.items()
             if chosen in ("all", str(node))
             for line in reversed(log)
         ]
@@ -103,7 +100,7 @@ class ActivityPages:
         ]
         return (
             tag("div", query.switch("node", choices, "nodes"), class_="controls"),
-            answers.notice("log"),
+            missing_notice(self._node, answers, "log"),
             table("Recent events", ("time (UTC)", ">node", "*message"), rows),
             pages,
         )

@@ -10,7 +10,7 @@ from txndb.cluster.node import Node
 from txndb.console.catalog import CatalogReader, table_name
 from txndb.console.lock_waits import lock_wait_table
 from txndb.console.markup import Html, state, table, tag
-from txndb.console.peers import Answers, members_of, reachable
+from txndb.console.peers import missing_notice
 from txndb.console.query import Query
 from txndb.console.units import duration
 from txndb.ranges.contention import ConflictCounts
@@ -41,7 +41,7 @@ class ContentionPage:
         node = self._node
         # Asking one after the other would wait twice for a node that has just stopped.
         (entries, answered), survey = await asyncio.gather(
-            node.sql.contention.collect([member.node for member in reachable(node)]),
+            node.sql.contention.collect(),
             node.sql.services.sessions.survey(),
         )
         catalog = await self._reader.catalog()
@@ -63,8 +63,6 @@ class ContentionPage:
             )
             for table_id, waiting, blocking, counts in shown
         ]
-        missing = [member.node for member in members_of(node) if member.node not in answered]
-        answers: Answers[None] = Answers({}, missing)
         pairs = table(
             f"Recent lock waits and aborts ({len(entries):,})",
             ("table", "*waiting statement", "*blocking statement", *(f">{name}" for name in _ORDERS)),
@@ -74,7 +72,7 @@ class ContentionPage:
             links=query.sort_links(_ORDERS),
         )
         return (
-            answers.notice("lock waits"),
+            missing_notice(node, answered, "lock waits"),
             lock_wait_table(survey, now_us),
             tag("div", pairs, class_="pairs"),
             pages,

@@ -25,14 +25,14 @@ import msgspec
 
 from txndb.cluster.machines import machine_of_member
 from txndb.cluster.node import Node
-from txndb.console.peers import reachable
+from txndb.cluster.wire.member_calls import Call
+from txndb.console.peers import members_of
 from txndb.console.plans import PlanHistory
 from txndb.console.rings import Files, Layout, Ring, RingSaver
 from txndb.primitives.ids import NodeId
 from txndb.sql.session.shared.redaction import fingerprint
 from txndb.sql.session.shared.statement_stats import BOUNDS_US
 from txndb.sql.session.shared.statement_usage import Workload
-from txndb.txn.gather import gather
 
 Metrics = Callable[[], dict[str, float]]
 SAMPLE_US: Final = 5_000_000
@@ -55,7 +55,6 @@ COPIES: Final = 2
 _GRACE_US: Final = 1_000_000
 """A chart leaves out an interval that ended less than this long ago, as some nodes may not have sampled it yet."""
 _RECENT_SAMPLES: Final = 60_000_000 // SAMPLE_US
-_KEEP: Final = "console sample"
 _COUNTERS: Final = (
     "txndb_statements_failed_total",
     "txndb_elections_won_total",
@@ -81,6 +80,9 @@ class Sample(msgspec.Struct, frozen=True, array_like=True, gc=False):
     memory_bytes: float
     connections: float
     leases: float
+
+
+_KEEP: Final = Call("console sample", tuple[NodeId, Sample], bool)
 
 
 class _SamplePage(msgspec.Struct):
@@ -203,7 +205,7 @@ class History:
         self._loaded = asyncio.Event()
         self._latency_totals: deque[tuple[float, float]] = deque([(0.0, 0.0)], maxlen=_RECENT_SAMPLES)
         """The seconds spent in statements, and in commit wait, as of each of the last minute's samples."""
-        node.member_calls.answer(_KEEP, tuple[NodeId, Sample], self._keep)
+        node.member_calls.answer(_KEEP, self._keep)
         node.spawn(self._record(), "console history")
 
     async def read(self, window: Window) -> dict[NodeId, list[Sample]]:
@@ -326,13 +328,14 @@ class History:
                 if self._saver is None or not self._saver.is_saving:
                     node.spawn(self._save_with_plans(), "saving of the console history")
             keepers = (node.node, *self._copy_holders())
-            await gather([node.member_calls.ask(one, _KEEP, (node.node, sample), bool) for one in keepers])
+            await node.member_calls.ask_all(_KEEP, (node.node, sample), keepers)
 
     def _copy_holders(self) -> list[NodeId]:
         """Choose the members that store copies of this node's samples: the next ones by id, preferably on other
         machines.
         """
         own = self._node.node
-        machines = {one.node: machine_of_member(one) for one in reachable(self._node)}
+        present = self._node.present_nodes()
+        machines = {one.node: machine_of_member(one) for one in members_of(self._node) if one.node in present}
         here = machines.pop(own, None)
         return sorted(machines, key=lambda one: (machines[one] == here, one < own, one))[:COPIES]

@@ -6,7 +6,7 @@ from typing import Final
 
 from txndb.cluster.node import Node
 from txndb.console.markup import Html, state, table, tag
-from txndb.console.peers import Answers, members_of
+from txndb.console.peers import missing_notice
 from txndb.console.query import ROWS
 from txndb.console.units import duration
 from txndb.sql.catalog.activity import ClusterActivity, SessionState
@@ -20,10 +20,7 @@ def session_state(text: str) -> Html:
 
 def missing_sessions(node: Node, survey: ClusterActivity) -> Html:
     """Return a notice that names the nodes which a survey lacks, if any. Every node reports its free memory."""
-    answered = {use.node for use in survey.memory}
-    return Answers[None]({}, [one.node for one in members_of(node) if one.node not in answered]).notice(
-        "sessions"
-    )
+    return missing_notice(node, {use.node for use in survey.memory}, "sessions")
 
 
 def lock_wait_table(survey: ClusterActivity, now_us: int) -> Html:

@@ -12,15 +12,14 @@ import msgspec
 from txndb.cluster.node import Node
 from txndb.cluster.placement.allocator import NodeView
 from txndb.cluster.policy import DecommissionStage
+from txndb.cluster.wire.member_calls import Call
 from txndb.console.charts import COLORS, Line, chart
 from txndb.console.history import History, Metrics, Sample, Window, add_histograms, percentile_us
 from txndb.console.markup import Html, state, table, tag
-from txndb.console.peers import Answers, ask_all
 from txndb.console.query import Query
 from txndb.console.units import BYTES, MICROSECONDS, Units, age, counted, duration, figure, size
 from txndb.primitives.ids import NodeId
 
-_REPORT: Final = "console overview"
 _WINDOWS: Final = {
     "5m": ("5 min", 300, 5),
     "15m": ("15 min", 900, 10),
@@ -64,6 +63,9 @@ class NodeReport(msgspec.Struct, frozen=True):
     commit_wait_share: float | None = None
     warnings: list[str] = []
     latest_sample: Sample | None = None
+
+
+_REPORT: Final = Call("console overview", Window, NodeReport)
 
 
 class _Figure(NamedTuple):
@@ -124,7 +126,7 @@ class Overview:
         self._metrics = metrics
         self._history = history
         self._started_us = node.env.time.monotonic_us()
-        node.member_calls.answer(_REPORT, Window, self._report)
+        node.member_calls.answer(_REPORT, self._report)
 
     async def _report(self, window: Window) -> NodeReport:
         node = self._node
@@ -150,11 +152,11 @@ class Overview:
         node = self._node
         _, length_s, step_s = _WINDOWS[query.choice("window", _WINDOWS)]
         window = Window.before(node.env.time.wall_us(), length_s * 10**6, step_s * 10**6)
-        reports = await ask_all(node, _REPORT, window, NodeReport)
-        history = _merge(reports.by_node)
+        reports = await node.member_calls.ask_all(_REPORT, window)
+        history = _merge(reports)
         by_node = query.choice("by", _VIEWS) == "node"
         views = node.placement.store_pool.views()
-        states = {one: self._states(view, reports.by_node.get(one)) for one, view in views.items()}
+        states = {one: self._states(view, reports.get(one)) for one, view in views.items()}
         limit = f"The {COLORS} nodes with the highest values. " if by_node and len(history) > COLORS else ""
         step = f"{step_s} s" if step_s < 60 else f"{step_s // 60} min"
         controls = (
@@ -166,7 +168,7 @@ class Overview:
             tag("div", self._tiles(states, reports), class_="tiles"),
             tag("div", controls, class_="controls"),
             await _charts(_SQL_FIGURES, history, window, by_node=by_node),
-            self._nodes(views, states, reports.by_node),
+            self._nodes(views, states, reports),
             await _charts(_OTHER_FIGURES, history, window, by_node=by_node),
         )
 
@@ -190,7 +192,7 @@ class Overview:
             found.append("draining" if view.leases and view.live else "drained")
         return found or ["live"]
 
-    def _tiles(self, states: Mapping[NodeId, list[str]], reports: Answers[NodeReport]) -> list[Html]:
+    def _tiles(self, states: Mapping[NodeId, list[str]], reports: Mapping[NodeId, NodeReport]) -> list[Html]:
         node = self._node
         members = [found for found in states.values() if found != ["decommissioned"]]
         counts = Counter(name for found in members for name in found)
@@ -201,10 +203,10 @@ class Overview:
         lacking = len(ranges.under_replicated) - sum(start in ranges.under_replicated for start in stopped)
         problems = [state(f"{len(stopped):,} without a quorum", "bad")] * bool(stopped)
         problems += [state(f"{lacking:,} under-replicated", "warning")] * bool(lacking)
-        led_bytes = sum(one.led_bytes for one in reports.by_node.values())
+        led_bytes = sum(one.led_bytes for one in reports.values())
         at_least = "≥ " if stopped else ""
-        connections = sum(one.connections for one in reports.by_node.values())
-        gateways = sum(report.connections > 0 for report in reports.by_node.values())
+        connections = sum(one.connections for one in reports.values())
+        gateways = sum(report.connections > 0 for report in reports.values())
         versions = f"Cluster version {node.version.in_use}, clock bound {duration(node.clock.error_bound_us)}"
         return [
             _tile("Nodes up", f"{answering} of {len(members)}", others or versions),

@@ -8,10 +8,11 @@ from hashlib import sha256
 from typing import Final, NamedTuple
 
 from txndb.cluster.node import Node
+from txndb.cluster.wire.member_calls import NOTHING, Call
 from txndb.console.catalog import CatalogReader, name_of
 from txndb.console.history import History, Period
 from txndb.console.markup import Html, share_bar, table, tag
-from txndb.console.peers import Answers, ask_all
+from txndb.console.peers import missing_notice
 from txndb.console.query import Query
 from txndb.console.units import counted, duration, utc
 from txndb.console.waterfall import SPANS_SHOWN, trace_drawing
@@ -19,12 +20,8 @@ from txndb.primitives.ids import NodeId
 from txndb.sql.catalog.activity import StatementKey
 from txndb.sql.session.shared.statement_stats import TRACES_MAX
 from txndb.sql.session.shared.statement_usage import Usage, Workload
-from txndb.txn.gather import gather
 from txndb.txn.tracing import StatementTrace
 
-_WORKLOAD: Final = "console workload"
-_PLANS: Final = "console plans"
-_TRACES: Final = "console traces"
 _STATEMENTS_PER_PAGE: Final = 25
 _TRACES_PER_PAGE: Final = 3
 _UNFOLDED_CHARACTERS_MAX: Final = 100
@@ -48,6 +45,11 @@ class _Report(NamedTuple):
 
     workload: Workload
     planned_ids: list[int]
+
+
+_WORKLOAD: Final = Call("console workload", tuple[Period, str], _Report)
+_PLANS: Final = Call("console plans", list[StatementKey], list[str])
+_TRACES: Final = Call("console traces", NOTHING, list[tuple[StatementTrace, int]])
 
 
 class _Statement:
@@ -138,25 +140,25 @@ class StatementPages:
         self._history = history
         self._statements = node.sql.services.statements
         node.contention.on_wait_end = self._statements.count_lock_wait
-        node.member_calls.answer(_WORKLOAD, tuple[Period, str], self._on_workload)
-        node.member_calls.answer(_PLANS, list[StatementKey], self._on_plans)
-        node.member_calls.answer(_TRACES, bool, self._on_traces)
+        node.member_calls.answer(_WORKLOAD, self._on_workload)
+        node.member_calls.answer(_PLANS, self._on_plans)
+        node.member_calls.answer(_TRACES, self._on_traces)
 
     async def _on_workload(self, question: tuple[Period, str]) -> _Report:
         workload = await self._history.read_workload(*question)
         now_us = self._node.env.time.wall_us()
         return _Report(workload, await self._history.plans.planned_among(workload.usages, now_us))
 
-    async def _reports(self, query: Query) -> tuple[Answers[_Report], object]:
+    async def _reports(self, query: Query) -> tuple[dict[NodeId, _Report], object]:
         """Ask all nodes for the chosen statements. Also return the controls that choose the time."""
         search = query.text("search")
         period, controls = _choose_period(query, self._node.env.time.wall_us())
-        return await ask_all(self._node, _WORKLOAD, (period, search), _Report), controls
+        return await self._node.member_calls.ask_all(_WORKLOAD, (period, search)), controls
 
     async def _on_plans(self, keys: list[StatementKey]) -> list[str]:
         return await self._history.plans.texts(keys, self._node.env.time.wall_us())
 
-    async def _on_traces(self, _: bool) -> list[tuple[StatementTrace, int]]:
+    def _on_traces(self, _: None) -> list[tuple[StatementTrace, int]]:
         traces = self._statements.traces
         return [(StatementTrace(one.text, one.spans[:SPANS_SHOWN]), len(one.spans)) for one in traces]
 
@@ -167,21 +169,20 @@ class StatementPages:
             if one.plans:
                 _, node, key = max(one.plans)
                 wanted.setdefault(node, {})[key] = one.key
-        ask = self._node.member_calls.ask
-        answers = await gather([ask(node, _PLANS, list(keys), list[str]) for node, keys in wanted.items()])
+        answers = await self._node.member_calls.ask_each(
+            _PLANS, {node: list(keys) for node, keys in wanted.items()}
+        )
         return {
             key: (node, text)
-            for (node, keys), texts in zip(wanted.items(), answers, strict=True)
-            for key, text in zip(keys.values(), texts or (), strict=False)
+            for node, texts in answers.items()
+            for key, text in zip(wanted[node].values(), texts, strict=False)
             if text
         }
 
     async def statements(self, query: Query) -> object:
         catalog = await self._reader.catalog()
         answers, time_controls = await self._reports(query)
-        ordered = sorted(
-            await _merge(answers.by_node), key=_ORDERS[query.choice("sort", _ORDERS)], reverse=True
-        )
+        ordered = sorted(await _merge(answers), key=_ORDERS[query.choice("sort", _ORDERS)], reverse=True)
         shown, pages = query.paginate(ordered, _STATEMENTS_PER_PAGE)
         plans = await self._plans(shown)
         work_us = sum(one.work_us for one in ordered)
@@ -200,11 +201,11 @@ class StatementPages:
         ]
         counts = ">calls", ">failed", ">rows", ">ranges"
         times = ">mean", ">longest", ">total time", ">lock wait", ">work"
-        omitted_calls = sum(workload.omitted_calls for workload, _ in answers.by_node.values())
+        omitted_calls = sum(workload.omitted_calls for workload, _ in answers.values())
         omitted = f"The history had no room for {counted(omitted_calls, 'call')} of the quickest and rarest statements."
         return (
             tag("div", query.search_form("Text of a statement"), time_controls, class_="controls"),
-            answers.notice("statements"),
+            missing_notice(self._node, answers, "statements"),
             table(
                 f"Statements of all nodes ({len(ordered):,})",
                 ("*statement", *counts, *times, "", "database"),
@@ -220,14 +221,19 @@ class StatementPages:
         )
 
     async def traces(self, query: Query) -> object:
-        answers = await ask_all(self._node, _TRACES, True, list[tuple[StatementTrace, int]])
-        traces = [one for part in answers.by_node.values() for one in part]
+        answers = await self._node.member_calls.ask_all(_TRACES, None)
+        traces = [one for part in answers.values() for one in part]
         traces.sort(key=lambda one: -one[0].spans[0].start_us)
         shown, pages = query.paginate(traces[:TRACES_MAX], _TRACES_PER_PAGE)
         hint = tag(
             "p", "Run ", tag("code", "EXPLAIN (ANALYZE, TRACE) …"), " on any node to draw a statement."
         )
-        return answers.notice("traces"), hint, [trace_drawing(*one) for one in shown], pages
+        return (
+            missing_notice(self._node, answers, "traces"),
+            hint,
+            [trace_drawing(*one) for one in shown],
+            pages,
+        )
 
 
 def _with_plan(key: StatementKey, plan: tuple[NodeId, str] | None) -> Html:

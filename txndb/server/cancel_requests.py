@@ -9,12 +9,13 @@ from __future__ import annotations
 from typing import Final
 
 from txndb.cluster.node import Node
+from txndb.cluster.wire.member_calls import Call
 from txndb.pgwire.backend import secret_bytes
 from txndb.server.pg.listener import PgServer
 from txndb.sql.session.shared.services import is_process_of
 
-_CANCEL: Final = "cancel request"
-_CANCEL_LONG: Final = "cancel with a long key"
+_CANCEL: Final = Call("cancel request", tuple[int, int], bool)
+_CANCEL_LONG: Final = Call("cancel with a long key", tuple[int, bytes], bool)
 
 
 def forward_cancel_requests(node: Node, pg: PgServer) -> None:
@@ -25,16 +26,10 @@ def forward_cancel_requests(node: Node, pg: PgServer) -> None:
             if other == node.node or not is_process_of(process_id, other):
                 continue
             if secret < 2**32:
-                await node.member_calls.ask(other, _CANCEL, (process_id, secret), bool)
+                await node.member_calls.ask(other, _CANCEL, (process_id, secret))
             else:
-                await node.member_calls.ask(other, _CANCEL_LONG, (process_id, secret_bytes(secret)), bool)
-
-    async def on_cancel(key: tuple[int, int]) -> bool:
-        return pg.cancel(*key)
-
-    async def on_long_cancel(key: tuple[int, bytes]) -> bool:
-        return pg.cancel(key[0], int.from_bytes(key[1], "big"))
+                await node.member_calls.ask(other, _CANCEL_LONG, (process_id, secret_bytes(secret)))
 
     pg.cancel_elsewhere = forward
-    node.member_calls.answer(_CANCEL, tuple[int, int], on_cancel)
-    node.member_calls.answer(_CANCEL_LONG, tuple[int, bytes], on_long_cancel)
+    node.member_calls.answer(_CANCEL, lambda key: pg.cancel(*key))
+    node.member_calls.answer(_CANCEL_LONG, lambda key: pg.cancel(key[0], int.from_bytes(key[1], "big")))

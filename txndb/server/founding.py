@@ -19,13 +19,14 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from txndb.cluster.environment import Transport
-from txndb.cluster.members.joining import CHECK_TIMEOUT_US, JOIN_PAUSE_S
-from txndb.exceptions import StoreError, TxndbError, log_if_internal
+from txndb.cluster.members.joining import CLUSTER_ID, JOIN_PAUSE_S
+from txndb.cluster.wire.member_calls import NOTHING, RAW, Call, unless_failed
+from txndb.exceptions import StoreError, TxndbError
 from txndb.server.config import ConfigError, Listener, ServerConfig, is_loopback
 from txndb.server.peers.handshake import Hello
 from txndb.server.peers.links import BACKOFF_MAX_S
 
-METHOD: Final = "founding"
+STATE: Final = Call("founding", NOTHING, RAW, CLUSTER_ID.timeout_us, is_bare=True)
 EMPTY: Final = b"empty"
 FOUNDER: Final = b"founder"
 """The replies of a node without data when asked for its state: FOUNDER if it was started with `--init`, else EMPTY."""
@@ -119,10 +120,7 @@ async def should_bootstrap(transport: Transport, others: Sequence[str], event: C
 
 async def _ask(transport: Transport, address: str) -> bytes | None:
     """Return the node's cluster id, EMPTY or FOUNDER, or None if it does not answer."""
-    for method in ("cluster-id", METHOD):
-        try:
-            return await transport.call(address, method, b"", CHECK_TIMEOUT_US)
-        except TxndbError as error:
-            log_if_internal(error)
-            continue
+    for call in (CLUSTER_ID, STATE):
+        if (answer := await unless_failed(call.send(transport.call, address, None))) is not None:
+            return answer
     return None

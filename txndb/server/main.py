@@ -450,7 +450,7 @@ class NodeProcess:
         if node.cluster_id:
             return others
         transport.answer_until_started(
-            founding.METHOD, founding.FOUNDER if self.config.init else founding.EMPTY
+            founding.STATE.subject, founding.FOUNDER if self.config.init else founding.EMPTY
         )
         return (
             []

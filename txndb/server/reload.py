@@ -7,11 +7,12 @@ from collections.abc import Callable
 from typing import Final
 
 from txndb.cluster.node import Node
+from txndb.cluster.wire.member_calls import NOTHING, Call
 from txndb.exceptions import StoreError
 from txndb.server.access.setup import Access
 from txndb.server.disk.encryption import EncryptedDirectory
 
-_RELOAD: Final = "reload configuration"
+_RELOAD: Final = Call("reload configuration", NOTHING, list[str])
 
 
 class Reloader:
@@ -25,7 +26,7 @@ class Reloader:
         self._encryption = encryption
         self._event = event
         self._one_at_a_time = asyncio.Lock()
-        node.member_calls.answer(_RELOAD, bool, lambda _: self.reload())
+        node.member_calls.answer(_RELOAD, lambda _: self.reload())
         node.sql.services.configuration_files.reload_everywhere = self._reload_everywhere
 
     async def reload(self) -> list[str]:
@@ -44,12 +45,9 @@ class Reloader:
             return problems
 
     async def _reload_everywhere(self) -> list[str]:
-        members = sorted({self._node.node, *self._node.other_members()})
-        answers = await asyncio.gather(
-            *(self._node.member_calls.ask(member, _RELOAD, True, list[str]) for member in members)
-        )
+        answers = await self._node.member_calls.ask_all(_RELOAD, None)
         return [
             f"node {member}: {problem}"
-            for member, problems in zip(members, answers, strict=True)
-            for problem in (["it did not answer"] if problems is None else problems)
+            for member in sorted({self._node.node, *self._node.other_members()})
+            for problem in answers.get(member, ["it did not answer"])
         ]

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Final
 
 from txndb.cluster.machines import machine_of, machine_of_member
 from txndb.cluster.node import Node
+from txndb.cluster.wire.member_calls import NOTHING, Call
 from txndb.primitives.ids import NodeId
-from txndb.txn.gather import gather
 
-T = TypeVar("T")
-_METRICS: Final = "metrics"
+_METRICS: Final = Call("metrics", NOTHING, dict[str, float])
 
 
 class Siblings:
@@ -21,23 +20,18 @@ class Siblings:
         self._node = node
         self._metrics = metrics
         self._machine = machine_of(node.node, tuple(node.locality.split(",")))
-        node.member_calls.answer(_METRICS, bool, self._on_metrics)
+        node.member_calls.answer(_METRICS, self._on_metrics)
 
     def _others(self) -> list[NodeId]:
         members = self._node.other_members().values()
         return [member.node for member in members if machine_of_member(member) == self._machine]
 
-    async def _ask(self, subject: str, question: Any, answer: type[T]) -> dict[NodeId, T]:
-        present = self._node.health.present()
-        asked = [one for one in self._others() if one in present]
-        answers = await gather([self._node.member_calls.ask(one, subject, question, answer) for one in asked])
-        return {one: told for one, told in zip(asked, answers, strict=True) if told is not None}
-
     async def metrics(self) -> dict[NodeId, dict[str, float]]:
         """Return the metrics of each node of this machine that answers."""
-        return {self._node.node: self._metrics(), **await self._ask(_METRICS, True, dict[str, float])}
+        others = await self._node.member_calls.ask_all(_METRICS, None, self._others())
+        return {self._node.node: self._metrics(), **others}
 
-    async def _on_metrics(self, _: bool) -> dict[str, float]:
+    def _on_metrics(self, _: None) -> dict[str, float]:
         return {name: float(value) for name, value in self._metrics().items()}
 
     def why_not_serving(self) -> str:

@@ -29,6 +29,7 @@ import msgspec
 from txndb import aio
 from txndb.aio import Connection
 from txndb.client import Error, InterfaceError, OperationalError
+from txndb.cluster.replicas.consistency import ALL_CHECKSUMS
 from txndb.exceptions import TxndbError
 from txndb.exceptions.sqlstate import SqlState
 from txndb.server.peers.rpc import RpcClient
@@ -397,10 +398,9 @@ async def _checksums(client: RpcClient, nodes: Sequence[LocalNode]) -> list[dict
     found: list[dict[int, tuple[int, str]]] = []
     for node in nodes:
         try:
-            answer = await client.call(node.info.rpc, "debug.checksums", b"", CALL_TIMEOUT_US)
+            found.append(await ALL_CHECKSUMS.send(client.call, node.info.rpc, None, CALL_TIMEOUT_US))
         except TxndbError:
             return []
-        found.append(msgspec.json.decode(answer, type=dict[int, tuple[int, str]]))
     return found
 
 

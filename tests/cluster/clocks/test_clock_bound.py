@@ -14,14 +14,14 @@ from tests.support.cluster.clocks import AutoClock, join_request
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.storage.versioned import migrated
 from txndb.clock.source import ErrorSource
-from txndb.cluster.clocks.bound import OUTGROWN_MAX_US, WIDEN_EARLIEST, WIDEN_LATEST, BoundCall
+from txndb.cluster.clocks.bound import OUTGROWN_MAX_US, STEP, WIDEN_EARLIEST, WIDEN_LATEST, BoundCall
 from txndb.cluster.identity import (
     IDENTITY_KEY,
     load_identity,
     load_members,
     save_identity,
 )
-from txndb.cluster.members.membership import decode_join_response
+from txndb.cluster.members.joining import JOIN
 from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import NodeId
 from txndb.sim.machine.clocks import SimClock
@@ -84,17 +84,17 @@ def _before_step(world: LeaseWorld, number: int, step: int, do: Callable[[], Awa
     """Run `do` once, just before the node handles the given step of the protocol that increases the clock error
     bound.
     """
-    bound = world.node(number).clock_bound
-    take, done = bound.on_call, False
+    node = world.node(number)
+    done = False
 
-    async def on_call(payload: bytes) -> bytes:
+    async def on_call(call):
         nonlocal done
-        if not done and msgspec.msgpack.decode(payload)[0] == step:
+        if not done and call.step == step:
             done = True
             await do()
-        return await take(payload)
+        return await node.clock_bound.on_call(call)
 
-    bound.on_call = on_call  # type: ignore[method-assign]
+    node.member_calls.answer(STEP, on_call)
 
 
 async def _fail_connection() -> None:
@@ -131,7 +131,7 @@ def test_t1_raising_the_clock_error_bound_does_not_skip_a_concurrently_admitted_
     world = LeaseWorld()
     # After this raise, a node with the same clock error is admitted without another one.
     first = world.finish(_admit(world, 1, 5_000))
-    assert decode_join_response(first).latest_bound_us == 10_000
+    assert JOIN.decode_answer(first).latest_bound_us == 10_000
     for n in (1, 2, 3):
         world.node(n).membership.remove(NodeId(4))
     admitted: list[bytes] = []
@@ -143,7 +143,7 @@ def test_t1_raising_the_clock_error_bound_does_not_skip_a_concurrently_admitted_
     raising = _admit(world, 2, 20_000)
     with pytest.raises(UnavailableError):  # The raise cannot reach the newly admitted node.
         world.finish(raising)
-    narrowest = decode_join_response(admitted[0])
+    narrowest = JOIN.decode_answer(admitted[0])
     assert all(latest <= narrowest.error_bound_us for _, latest in _bounds(world))
 
 
@@ -160,7 +160,7 @@ def test_t1_node_admitted_while_the_clock_error_bound_increases_receives_the_new
     _before_step(world, 3, WIDEN_LATEST, admit_another)
     with pytest.raises(UnavailableError):
         world.finish(_admit(world, 2, 20_000))
-    assert decode_join_response(admitted[0]).error_bound_us == 40_000
+    assert JOIN.decode_answer(admitted[0]).error_bound_us == 40_000
 
 
 def test_t1_concurrent_increases_never_lower_the_clock_error_bound() -> None:

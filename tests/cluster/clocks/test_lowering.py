@@ -12,7 +12,7 @@ from tests.support.cluster.lease_world import LeaseWorld
 from txndb.clock.source import ErrorSource
 from txndb.cluster.clocks import bound, lowering
 from txndb.cluster.clocks.lowering import LoweringCall, RecentErrors, Step
-from txndb.cluster.members.membership import decode_join_response
+from txndb.cluster.members.joining import JOIN
 from txndb.cluster.wire.messages import JoinRequest, JoinResponse
 from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import NodeId
@@ -43,13 +43,13 @@ def _until(world: LeaseWorld, done: Callable[[], bool]) -> None:
 
 
 def _response(world: LeaseWorld, number: int = 1) -> JoinResponse:
-    return decode_join_response(world.node(number).membership._encode_response(NodeId(4)))
+    return world.node(number).membership._response(NodeId(4))
 
 
 def _call(world: LeaseWorld, number: int, step: Step, nodes: list[int]) -> None:
     node = world.node(number)
     call = LoweringCall(step, node.cluster_id, list(map(NodeId, nodes)), 1, 0, node.node)
-    world.run(node.on_call(lowering.METHOD, msgspec.msgpack.encode(call)))
+    world.run(node.on_call(lowering.STEP.subject, msgspec.msgpack.encode(call)))
 
 
 @pytest.mark.parametrize(("seed", "low_us"), [(1, 0), (SEPARATE_HOSTS, bound.BOUND_MIN_US)])
@@ -82,7 +82,7 @@ def test_a4_messages_from_before_a_lowering_do_not_bring_the_old_bound_back() ->
     for step in (bound.WIDEN_EARLIEST, bound.WIDEN_LATEST, bound.SETTLED):
         call = bound.BoundCall(step, 2 * HIGH_US, True, number=response.bound_number)
         with pytest.raises(UnavailableError, match="later change"):
-            world.run(node.on_call(bound.METHOD, msgspec.msgpack.encode(call)))
+            world.run(node.on_call(bound.STEP.subject, msgspec.msgpack.encode(call)))
     world.run(node.clock_bound.learn(response))
     world.run(node.clock_bound.spread(2 * HIGH_US, response.bound_number))
     assert node.clock.latest_bound_us == node.identity.settled_bound_us == bound.BOUND_MIN_US
@@ -146,7 +146,7 @@ def test_a4_bound_stays_twice_as_large_as_a_recent_error() -> None:
     world.wait(1.5)
     world.hosts[2].clock.pin(0, 1_000)
     _until(world, lambda: _bounds(world) == {(60_000, 60_000)})
-    admitted = decode_join_response(world.run(world.node(2).on_call("join", join_request(world, 2, 70_000))))
+    admitted = JOIN.decode_answer(world.run(world.node(2).on_call("join", join_request(world, 2, 70_000))))
     assert admitted.latest_bound_us == 140_000, "the settled bound has fallen too"
 
 

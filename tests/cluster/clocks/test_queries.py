@@ -9,7 +9,9 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.clocks import watch
-from txndb.cluster.wire.messages import ClockQuery, ClockReply
+from txndb.cluster.clocks.queries import query_clock
+from txndb.cluster.wire.calls import INCARNATION_SHIFT
+from txndb.cluster.wire.messages import ClockQuery, ClockReply, SequenceResponse, encode_frame
 
 
 def settled_world():
@@ -25,7 +27,7 @@ def record_calls(world, monkeypatch):
     addresses = []
 
     def recorded(address, method, *rest):
-        if method == watch.METHOD:
+        if method == watch.READING.subject:
             addresses.append(address)
         return call(address, method, *rest)
 
@@ -45,7 +47,7 @@ def test_member_whose_replies_are_held_up_is_called_and_does_not_count_as_silent
     world = settled_world()
     addresses = record_calls(world, monkeypatch)
     keeper = world.node(1).clock_keeper
-    monkeypatch.setattr(keeper.queries, "on_reply", lambda sender, reply: None)
+    monkeypatch.setattr(world.node(1).pending_requests, "on_reply", lambda *_: None)
     for _ in range(30):
         world.wait(0.1)
         assert set(keeper.watch.serving) == {2, 3}
@@ -56,9 +58,8 @@ def test_member_whose_replies_are_held_up_is_called_and_does_not_count_as_silent
 @pytest.mark.parametrize("as_drift", [True, False])
 def test_backlog_of_frames_does_not_hide_a_wrong_clock(monkeypatch, as_drift):
     world = settled_world()
-    queries = world.node(1).clock_keeper.queries
-    on_reply = queries.on_reply
-    monkeypatch.setattr(queries, "on_reply", partial(world.loop.call_later, 0.12, on_reply))
+    requests = world.node(1).pending_requests
+    monkeypatch.setattr(requests, "on_reply", partial(world.loop.call_later, 0.12, requests.on_reply))
     world.hosts[0].clock.jump(-100_000, as_drift=as_drift)
     world.wait(3.0)
     assert not world.node(1).clock.within_bound()
@@ -66,16 +67,19 @@ def test_backlog_of_frames_does_not_hide_a_wrong_clock(monkeypatch, as_drift):
 
 def test_reply_counts_only_for_its_own_query_and_sender():
     world = settled_world()
-    queries = world.node(1).clock_keeper.queries
+    node = world.node(1)
 
     async def ask_amid_other_replies():
-        asking = asyncio.ensure_future(queries.ask(2))
+        asking = asyncio.ensure_future(query_clock(node, 2))
         await asyncio.sleep(0)
-        *_, (_, query) = queries._waiting
-        incarnation, number = query.incarnation, query.number
-        queries.on_reply(3, ClockReply(query, b"of another node"))
-        queries.on_reply(2, ClockReply(ClockQuery(incarnation - 1, number), b"to an earlier process"))
-        queries.on_reply(2, ClockReply(ClockQuery(incarnation, number - 1), b"to an earlier query"))
+        number = max(node.pending_requests._requests)
+        of_earlier_process = ClockQuery(node.incarnation - 1, number - (1 << INCARNATION_SHIFT))
+        node.on_frame(3, encode_frame([ClockReply(ClockQuery(node.incarnation, number), b"of another node")]))
+        node.on_frame(2, encode_frame([ClockReply(of_earlier_process, b"to an earlier process")]))
+        node.on_frame(
+            2, encode_frame([ClockReply(ClockQuery(node.incarnation, number - 1), b"to an earlier one")])
+        )
+        node.on_frame(2, encode_frame([SequenceResponse((node.incarnation, number), 2, 1, 1, 1)]))
         return await asking
 
-    assert watch._decode(world.run(ask_amid_other_replies())).node == 2
+    assert watch.READING.decode_answer(world.run(ask_amid_other_replies())).node == 2

@@ -10,7 +10,7 @@ import pytest
 from tests.support.cluster.clocks import AutoClock, join_request
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.identity import Identity, load_identity, save_identity
-from txndb.cluster.members.host_clock import METHOD
+from txndb.cluster.members.host_clock import WHEREABOUTS
 from txndb.cluster.node import Node
 from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import NodeId
@@ -224,7 +224,7 @@ def _silence(world: LeaseWorld, number: int, seconds: float) -> None:
     on_call: Callable[..., Awaitable[bytes]] = node.on_call
 
     async def answer(method: str, payload: bytes) -> bytes:
-        if method == METHOD and world.loop.now_us < answers_us:
+        if method == WHEREABOUTS.subject and world.loop.now_us < answers_us:
             raise UnavailableError("no answer")
         return await on_call(method, payload)
 

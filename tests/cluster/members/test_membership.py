@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.breadth import first_seeds_in_gate
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.cluster.members.membership import decode_join_response, encode_join
+from txndb.cluster.members.joining import JOIN
 from txndb.cluster.wire.envelopes import PROTOCOL_VERSION
 from txndb.cluster.wire.messages import JoinRequest
 from txndb.exceptions import OutcomeUnknownError, StoreError, UnavailableError
@@ -41,7 +41,7 @@ def test_new_address_of_a_member_is_used_before_it_is_committed() -> None:
         0,
         binary_version=BINARY_VERSION,
     )
-    joining = world.start(first.on_call("join", encode_join(request)))
+    joining = world.start(first.on_call("join", JOIN.question.encode(request)))
     world.wait(1)
     assert not joining.done()
     assert first.membership.members[NodeId(2)].address == "elsewhere:1"
@@ -57,7 +57,7 @@ def test_join_with_an_invalid_address_is_refused_without_using_a_node_id(address
     first = world.node(1)
 
     def request(at: str) -> bytes:
-        return encode_join(
+        return JOIN.question.encode(
             JoinRequest(
                 PROTOCOL_VERSION,
                 first.cluster_id,
@@ -75,7 +75,7 @@ def test_join_with_an_invalid_address_is_refused_without_using_a_node_id(address
     with pytest.raises(StoreError, match="must be reachable"):
         world.run(first.on_call("join", request(address)))
     assert sorted(first.membership.members) == [1, 2, 3]
-    admitted = decode_join_response(world.run(first.on_call("join", request("10.0.0.9:7000"))))
+    admitted = JOIN.decode_answer(world.run(first.on_call("join", request("10.0.0.9:7000"))))
     assert admitted.node == 4, "the refused join used up a node id"
 
 

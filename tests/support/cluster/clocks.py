@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.cluster.members.membership import encode_join
+from txndb.cluster.members.joining import JOIN
 from txndb.cluster.wire.envelopes import PROTOCOL_VERSION
 from txndb.cluster.wire.messages import JoinRequest
 from txndb.primitives.ids import NodeId
@@ -34,7 +34,7 @@ class AutoClock(SimClock):
 
 def join_request(world: LeaseWorld, admitting: int, error_us: int, host_id: str = "elsewhere") -> bytes:
     cluster_id = world.node(admitting).cluster_id
-    return encode_join(
+    return JOIN.question.encode(
         JoinRequest(
             PROTOCOL_VERSION,
             cluster_id,

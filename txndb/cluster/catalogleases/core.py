@@ -13,7 +13,6 @@ import msgspec
 
 from txndb.cluster.catalogleases.acquirer import Acquirer
 from txndb.cluster.catalogleases.announced import AnnouncedLocks
-from txndb.cluster.catalogleases.calls import HolderCalls
 from txndb.cluster.catalogleases.holder import Holder
 from txndb.cluster.catalogleases.installer import Installer
 from txndb.cluster.catalogleases.messages import (
@@ -53,10 +52,9 @@ class NodeLeases:
         self._acquirer = Acquirer(node, self._installer, self._latest_use)
         self._users = Users(node, self._table, self._latest_use)
         self._holder = Holder(node, self._users, self._acquirer)
-        self._calls = HolderCalls(node)
         self.announced = AnnouncedLocks(node, self._users)
-        self.requests = LockRequests(node, self.announced, self._calls)
-        self._revoker = Revoker(node, load, self._users, self._holder, self._calls, self.requests)
+        self.requests = LockRequests(node, self.announced)
+        self._revoker = Revoker(node, load, self._users, self._holder, self.requests)
         self._historical = DirectLeases(self._installer.load_historical)
 
     # -- for sessions --------------------------------------------------------------------------------------
@@ -213,7 +211,7 @@ class NodeLeases:
             self._node.env.event(f"discarded a message from node {sender}: {error}")
             return
         if isinstance(message, InUseReply | LeasesReturned | LockUsers):
-            self._calls.on_reply(sender, message)
+            self._node.pending_requests.on_reply(sender, message.request, message)
         elif isinstance(message, LockAnnouncement):
             users = self.announced.on_announcement(message)
             if message.request:

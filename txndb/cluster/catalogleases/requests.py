@@ -18,7 +18,7 @@ from itertools import count
 from typing import Final
 
 from txndb.cluster.catalogleases.announced import LIFETIME_US, AnnouncedLocks
-from txndb.cluster.catalogleases.calls import HolderCalls
+from txndb.cluster.catalogleases.calls import ask_holder
 from txndb.cluster.catalogleases.messages import LockAnnouncement, LockUsers, encode_message, keys_to_send
 from txndb.cluster.role import NodeRole
 from txndb.exceptions import LockTimeoutError, reasons, sql_error
@@ -93,10 +93,9 @@ class OwnLock:
 class LockRequests:
     """The metadata locks of this node's transactions."""
 
-    def __init__(self, node: NodeRole, announced: AnnouncedLocks, calls: HolderCalls) -> None:
+    def __init__(self, node: NodeRole, announced: AnnouncedLocks) -> None:
         self._node = node
         self._announced = announced
-        self._calls = calls
         self.sessions = Sessions()
         """The node's registry of sessions, which the SQL layer supplies."""
         self._locks: dict[Transaction, OwnLock] = {}
@@ -168,10 +167,10 @@ class LockRequests:
         asked = self._answering()
         for peer, reply in zip(
             asked,
-            await gather([self._calls.ask(peer, announcement, REPLY_US) for peer in asked]),
+            await gather([ask_holder(node, peer, announcement, LockUsers, REPLY_US) for peer in asked]),
             strict=True,
         ):
-            if isinstance(reply, LockUsers):
+            if reply is not None:
                 replies[peer] = reply
                 heard_us[peer] = node.env.time.monotonic_us()
         return replies

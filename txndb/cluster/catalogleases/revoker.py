@@ -6,7 +6,7 @@ import asyncio
 from functools import partial
 from typing import Final
 
-from txndb.cluster.catalogleases.calls import ASK_AGAIN_US, HolderCalls, OlderUsers
+from txndb.cluster.catalogleases.calls import ASK_AGAIN_US, OlderUsers, ask_for_older_users, ask_to_end_lease
 from txndb.cluster.catalogleases.holder import Holder
 from txndb.cluster.catalogleases.messages import ChangeNotice, keys_to_send
 from txndb.cluster.catalogleases.requests import LockRequests
@@ -45,7 +45,6 @@ class Revoker:
         load: CatalogLoader,
         users: Users,
         holder: Holder,
-        calls: HolderCalls,
         locks: LockRequests,
     ) -> None:
         self._node = node
@@ -53,7 +52,6 @@ class Revoker:
         self._load = load
         self._users = users
         self._holder = holder
-        self._calls = calls
         self.waiting: set[Age] = set()
         """The DDL transactions that wait for leases to be returned. Their own leases need no renewal."""
 
@@ -67,9 +65,7 @@ class Revoker:
         """
         node = self._node
         since_us = node.env.time.monotonic_us()
-        others = ObjectRevocation(
-            node, ddl, changes, users=self._users, holder=self._holder, calls=self._calls
-        )
+        others = ObjectRevocation(node, ddl, changes, users=self._users, holder=self._holder)
         others.takes_metadata_lock = True
         while not ddl.waits.has_given_up:
             await others.wait_for_older_users(since_us)
@@ -83,7 +79,7 @@ class Revoker:
         node = self._node
         assert lease.changes is not None
         kind = PrivateRevocation if lease.is_private else ObjectRevocation
-        revocation = kind(node, ddl, lease.changes, users=self._users, holder=self._holder, calls=self._calls)
+        revocation = kind(node, ddl, lease.changes, users=self._users, holder=self._holder)
         since_us = node.env.time.monotonic_us()
         has_lock = False
         # While it holds the version row, a wait would stop all lease renewals (Y6). But a user for which it waits
@@ -157,14 +153,12 @@ class ObjectRevocation:
         *,
         users: Users,
         holder: Holder,
-        calls: HolderCalls,
     ) -> None:
         self._node = node
         self._ddl = ddl
         self._changes = changes
         self._users = users
         self._holder = holder
-        self._calls = calls
 
     async def read_rows(self, view: ReadView) -> dict[NodeId, LeaseRow]:
         """Read the rows of the leases that have to be ended."""
@@ -208,7 +202,7 @@ class ObjectRevocation:
 
     async def _find_older_users(self, holder: NodeId, row: LeaseRow) -> OlderUsers:
         if not is_own_lease(self._node, holder, row):
-            return await self._calls.ask_for_older_users(holder, partial(self._make_notice, row, last=False))
+            return await ask_for_older_users(self._node, holder, partial(self._make_notice, row, last=False))
         has_older = self._users.has_older(
             self._changes, self._ddl.age, local_ddl=self._ddl, takes_metadata_lock=self.takes_metadata_lock
         )
@@ -223,7 +217,7 @@ class ObjectRevocation:
 
     async def end_other_lease(self, holder: NodeId, row: LeaseRow) -> Timestamp:
         make_request = partial(self._make_notice, row, last=True)
-        return await self._calls.ask_to_end_lease(self._ddl, holder, row, make_request)
+        return await ask_to_end_lease(self._node, self._ddl, holder, row, make_request)
 
     def _make_notice(self, row: LeaseRow, request_id: int, *, last: bool) -> ChangeNotice:
         age_ts, age_id = self._ddl.age

@@ -46,11 +46,11 @@ from txndb.cluster.clocks.watch import compare
 from txndb.cluster.environment import Environment
 from txndb.cluster.identity import Identity
 from txndb.cluster.options import NodeOptions
+from txndb.cluster.wire.member_calls import Call, Format
 from txndb.cluster.wire.messages import JoinRequest, JoinResponse, Member
 from txndb.exceptions import ProtocolError, StoreError, TxndbError, UnavailableError, best_effort
 from txndb.primitives.ids import NodeId
 
-METHOD = "clock-bound"
 CALL_TIMEOUT_US = 3_000_000
 BOUND_MIN_US = 10_000
 """The smallest clock error bound for a cluster that spans several hosts."""
@@ -92,8 +92,12 @@ class BoundCall(msgspec.Struct, frozen=True, array_like=True):
     """The number of the raise, or None from a release that has no numbers."""
 
 
-_encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(BoundCall).decode
+_ERROR_AND_NUMBER = Format[tuple[int, int]](
+    lambda numbers: b"".join(number.to_bytes(8, "big") for number in numbers),
+    lambda payload: (int.from_bytes(payload[:8], "big"), int.from_bytes(payload[8:], "big")),
+)
+STEP = Call("clock-bound", BoundCall, _ERROR_AND_NUMBER, CALL_TIMEOUT_US, is_bare=True)
+"""The answer is the member's clock error and its number of the bound."""
 
 
 class BoundNode(Protocol):
@@ -259,25 +263,22 @@ class ClockBound:
 
     async def _send_step(self, member: Member, call: BoundCall) -> tuple[int, int]:
         """Have a member take a step, and return its clock error and its number of the bound."""
+        call = msgspec.structs.replace(call, to=member.node)
         if member.node == self._node.node:
-            return await self._apply_step(call), self._node.identity.bound_number
-        request = _encode(msgspec.structs.replace(call, to=member.node))
+            return await self.on_call(call)
         try:
-            answer = await self._node.env.transport.call(member.address, METHOD, request, CALL_TIMEOUT_US)
+            return await STEP.send(self._node.env.transport.call, member.address, call)
         except UnavailableError as error:
             raise UnavailableError(
                 f"the clock error bound cannot be raised without node {member.node}: {error.message}",
                 hint="Every member must be up when the first node of another host joins.",
             ) from error
-        return int.from_bytes(answer[:8], "big"), int.from_bytes(answer[8:], "big")
 
-    async def on_call(self, payload: bytes) -> bytes:
+    async def on_call(self, call: BoundCall) -> tuple[int, int]:
         """Apply one step of raising the bound. Raises `UnavailableError` if the request is meant for another node."""
-        call = _decode(payload)
         if call.to not in (0, self._node.node):
             raise UnavailableError(f"expected node {call.to} at this address, found node {self._node.node}")
-        answer = (await self._apply_step(call)).to_bytes(8, "big")
-        return answer if call.number is None else answer + self._node.identity.bound_number.to_bytes(8, "big")
+        return await self._apply_step(call), self._node.identity.bound_number
 
     async def _apply_step(self, call: BoundCall) -> int:
         node = self._node

@@ -30,11 +30,11 @@ import msgspec
 from txndb.clock.source import ErrorSource
 from txndb.cluster.clocks.bound import CALL_TIMEOUT_US, MARGIN, BoundNode, ClockBound, with_margin
 from txndb.cluster.identity import Identity
+from txndb.cluster.wire.member_calls import Call
 from txndb.cluster.wire.messages import Member
 from txndb.exceptions import TxndbError, UnavailableError, log_if_internal
 from txndb.primitives.ids import NodeId
 
-METHOD: Final = "clock-bound-lowering"
 ATTEMPT_EVERY_US: Final = 3_000_000
 """How often the first member tries to lower the bound. The second tries half as often, and so on."""
 RAISE_PROTECTED_US: Final = 5_000_000
@@ -72,9 +72,7 @@ class LoweringAnswer(msgspec.Struct, frozen=True, array_like=True):
     number: int
 
 
-_encode = msgspec.msgpack.Encoder().encode
-_decode_call = msgspec.msgpack.Decoder(LoweringCall).decode
-_decode_answer = msgspec.msgpack.Decoder(LoweringAnswer).decode
+STEP: Final = Call("clock-bound-lowering", LoweringCall, LoweringAnswer, CALL_TIMEOUT_US, is_bare=True)
 
 
 class RecentErrors:
@@ -179,19 +177,17 @@ class BoundLowering:
     async def _send(self, member: Member, call: LoweringCall) -> LoweringAnswer:
         if member.node == self._node.node:
             return await self._take_step(call)
-        request = _encode(msgspec.structs.replace(call, to=member.node))
-        transport = self._node.env.transport
-        return _decode_answer(await transport.call(member.address, METHOD, request, CALL_TIMEOUT_US))
+        call = msgspec.structs.replace(call, to=member.node)
+        return await STEP.send(self._node.env.transport.call, member.address, call)
 
     # -- a member's steps ----------------------------------------------------------------------------------
 
-    async def on_call(self, payload: bytes) -> bytes:
+    async def on_call(self, call: LoweringCall) -> LoweringAnswer:
         """Take one step of a lowering. Raises `UnavailableError` if this node refuses it."""
-        call = _decode_call(payload)
         node = self._node
         if (call.cluster_id, call.to) != (node.identity.cluster_id, node.node):
             raise UnavailableError(f"expected node {call.to} at this address, found another node")
-        return _encode(await self._take_step(call))
+        return await self._take_step(call)
 
     async def _take_step(self, call: LoweringCall) -> LoweringAnswer:
         identity = self._node.identity

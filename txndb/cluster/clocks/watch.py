@@ -41,14 +41,12 @@ from typing import NamedTuple
 import msgspec
 
 from txndb.clock import Clock
-from txndb.cluster.clocks.queries import ClockQueries
 from txndb.cluster.environment import Environment
 from txndb.cluster.machines import machine_of, machine_of_member
+from txndb.cluster.wire.member_calls import NOTHING, Call, unless_failed
 from txndb.cluster.wire.messages import Member
-from txndb.exceptions import TxndbError, log_if_internal
 from txndb.primitives.ids import NodeId
 
-METHOD = "clock-reading"
 CALL_TIMEOUT_US = 800_000
 
 
@@ -90,8 +88,7 @@ class Vote(NamedTuple):
     """The offset of database time on a member that disagreed, if it differs from this node's."""
 
 
-_encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(ClockReading).decode
+READING = Call("clock-reading", NOTHING, ClockReading, CALL_TIMEOUT_US, is_bare=True)
 
 
 def answer(
@@ -102,10 +99,10 @@ def answer(
     has_room: bool = True,
     refused: Sequence[NodeId] = (),
     cluster_id: bytes = b"",
-) -> bytes:
-    """Encode the current reading of this node's clock, whether or not the node trusts it."""
+) -> ClockReading:
+    """Return the current reading of this node's clock, whether or not the node trusts it."""
     time = clock.time
-    reading = ClockReading(
+    return ClockReading(
         wall_us=time.unconfirmed_us(),
         node=node,
         serves=serves and time.is_confirmed,
@@ -116,7 +113,6 @@ def answer(
         offset_us=time.offset_us,
         floor_us=time.floor_us,
     )
-    return _encode(reading)
 
 
 async def compare(
@@ -127,22 +123,17 @@ async def compare(
     The clocks may differ by `span_us`, which defaults to the sum of their errors. A mismatch is checked twice, because
     a clock may be set back during a call.
     """
-    call = partial(env.transport.call, address, METHOD, b"", CALL_TIMEOUT_US)
+    call = partial(READING.send, env.transport.call, address, None)
     first = await _ask(clock, call, span_us)
     return first if first is None or first.agrees else await _ask(clock, call, span_us) or first
 
 
 async def _ask(
-    clock: Clock, call: Callable[[], Awaitable[bytes]], span_us: int | None = None
+    clock: Clock, call: Callable[[], Awaitable[ClockReading | None]], span_us: int | None = None
 ) -> Comparison | None:
     asked_us = clock.time.unconfirmed_us()
     earlier_error_us = clock.own_error_us()
-    try:
-        reading = _decode(await call())
-    except TimeoutError:
-        return None
-    except (TxndbError, msgspec.MsgspecError) as error:
-        log_if_internal(error)
+    if (reading := await unless_failed(call())) is None:
         return None
     answered_us = clock.time.unconfirmed_us()
     if span_us is None:
@@ -160,10 +151,14 @@ class ClockWatch:
     """Compares this node's clock with those of the other members."""
 
     def __init__(
-        self, env: Environment, clock: Clock, queries: ClockQueries, locality: tuple[str, ...]
+        self,
+        env: Environment,
+        clock: Clock,
+        query: Callable[[NodeId], Awaitable[bytes | None]],
+        locality: tuple[str, ...],
     ) -> None:
         self._env = env
-        self._queries = queries
+        self._query = query
         self._machine = machine_of(NodeId(0), locality)
         self._clock = clock
         self.serving: dict[NodeId, None] = {}
@@ -232,9 +227,13 @@ class ClockWatch:
         self._update_fence(vote, host_id)
         return vote.agree_count >= vote.disagree_count and (vote.agree_count > 0 or machine_count < 3)
 
+    async def _read_in_frames(self, node: NodeId) -> ClockReading | None:
+        reading = await self._query(node)
+        return None if reading is None else READING.decode_answer(reading)
+
     async def _compare(self, node: NodeId, address: str) -> Comparison | None:
-        if node in self.serving and self._queries.reaches(node):
-            comparison = await _ask(self._clock, partial(self._queries.ask, node))
+        if node in self.serving:
+            comparison = await _ask(self._clock, partial(self._read_in_frames, node))
             if comparison is not None and comparison.agrees:
                 return comparison
         return await compare(self._env, self._clock, address)

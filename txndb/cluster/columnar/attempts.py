@@ -150,7 +150,7 @@ class Attempts:
 
     def _send_keep(self, keep: Keep) -> None:
         for node in sorted(self._holders):
-            call = self._node.member_calls.ask(node, messages.KEEP, keep, bool, messages.CALL_TIMEOUT_US)
+            call = self._node.member_calls.ask(node, messages.KEEP, keep)
             self._node.spawn(call, "keeping a columnar query")
 
     def release(self, result: Result) -> None:
@@ -248,9 +248,7 @@ class Attempts:
         reply = None
         try:
             with job.running(pieces):
-                while (reply := await ask(node, messages.RUN, request, Reply, messages.CALL_TIMEOUT_US)) and (
-                    reply.is_running
-                ):
+                while (reply := await ask(node, messages.RUN, request)) and reply.is_running:
                     request = Run(self.query_id, number)
         finally:
             if reply is None or reply.is_running or reply.page_counts:

@@ -10,7 +10,8 @@ from collections.abc import Sequence
 from functools import cache
 from importlib.metadata import version
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Final, TypeVar
+from itertools import chain
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -23,6 +24,7 @@ from txndb.cluster.columnar.stages import Gateway, StagedRead
 from txndb.cluster.columnar.tasks import TaskRunner
 from txndb.cluster.columnar.workers import TOO_LITTLE_MEMORY, WORKING_BYTES_MIN
 from txndb.cluster.role import NodeRole
+from txndb.cluster.wire.member_calls import NOTHING, Call
 from txndb.exceptions import ColumnarError
 from txndb.memory.budget import SMALL_BYTES
 from txndb.primitives.ids import NodeId
@@ -36,15 +38,11 @@ from txndb.sql.catalog.columnar import (
     StageReport,
 )
 from txndb.sql.session.shared.services import SqlServices
-from txndb.txn.gather import gather
 
 if TYPE_CHECKING:
     import pyarrow as pa
 
 
-T = TypeVar("T")
-_REPORTS: Final = "columnar copies"
-_PROGRESS: Final = "columnar progress"
 STAGES_US: Final = 25_000
 """What the stages of a spread query are estimated to cost for each table that it scans, and once more."""
 EXCHANGE_FACTOR: Final = 2.0
@@ -69,6 +67,10 @@ class Progress(msgspec.Struct, frozen=True, array_like=True):
     stages: list[StageReport]
 
 
+_REPORTS: Final = Call("columnar copies", NOTHING, list[CopyReport])
+_PROGRESS: Final = Call("columnar progress", NOTHING, list[Progress])
+
+
 class ClusterCopies(ColumnarCopies):
     """The columnar copies of all nodes, as the sessions of one node use them."""
 
@@ -79,8 +81,8 @@ class ClusterCopies(ColumnarCopies):
         self.local = LocalReads(node, self.copies)
         self.tasks = TaskRunner(node, services.budget, self.copies, self.local, self.obstacle)
         self._gateway = Gateway(node, self.copies.workers, self.local, self.result_bytes_max)
-        node.member_calls.answer(_PROGRESS, bool, self._on_progress)
-        node.member_calls.answer(_REPORTS, bool, self._on_reports)
+        node.member_calls.answer(_PROGRESS, self._on_progress)
+        node.member_calls.answer(_REPORTS, lambda _: self.copies.reports())
 
     def obstacle(self) -> str:
         if not is_installed():
@@ -99,27 +101,15 @@ class ClusterCopies(ColumnarCopies):
     def _live_nodes(self) -> list[NodeId]:
         return sorted([self.node.node, *self.node.live_peers])
 
-    async def _ask_all(self, subject: str, answer: type[list[T]]) -> list[T]:
-        answers = await gather(
-            [
-                self.node.member_calls.ask(member, subject, question=True, answer=answer)
-                for member in self._live_nodes()
-            ]
-        )
-        return [item for items in answers for item in items or ()]
-
     async def reports(self) -> list[CopyReport]:
         """Return the copies of all nodes that answer."""
-        return await self._ask_all(_REPORTS, list[CopyReport])
-
-    async def _on_reports(self, _: bool) -> list[CopyReport]:
-        return self.copies.reports()
+        return list(chain(*(await self.node.member_calls.ask_all(_REPORTS, None)).values()))
 
     async def progress(self) -> list[Progress]:
         """Return the spread queries of all gateways that answer."""
-        return await self._ask_all(_PROGRESS, list[Progress])
+        return list(chain(*(await self.node.member_calls.ask_all(_PROGRESS, None)).values()))
 
-    async def _on_progress(self, _: bool) -> list[Progress]:
+    def _on_progress(self, _: None) -> list[Progress]:
         now_us = self.node.env.time.monotonic_us()
         return [
             Progress(self.node.node, now_us - began_us, read.reports)

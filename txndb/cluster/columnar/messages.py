@@ -14,12 +14,10 @@ import msgspec
 
 from txndb.cluster.columnar.reads import Spans
 from txndb.cluster.role import NodeRole
+from txndb.cluster.wire.member_calls import Call
 from txndb.primitives.ids import NodeId, Timestamp
 from txndb.sql.catalog.columnar import ColumnarSql, Demand, Summaries
 
-RUN: Final = "columnar run"
-PULL: Final = "columnar pull"
-KEEP: Final = "columnar keep"
 POLL_S: Final = 1.0
 CALL_TIMEOUT_US: Final = 4_000_000
 """A node that does not answer one of these calls in this time is not used for the rest of the query."""
@@ -111,6 +109,11 @@ class Keep(msgspec.Struct, frozen=True, array_like=True):
     wanted: list[int]
 
 
+RUN: Final = Call("columnar run", Run, Reply, CALL_TIMEOUT_US)
+PULL: Final = Call("columnar pull", Pull, list[bytes], CALL_TIMEOUT_US)
+KEEP: Final = Call("columnar keep", Keep, bool, CALL_TIMEOUT_US)
+
+
 class OutputLostError(Exception):
     """A node cannot deliver output that it has stored."""
 
@@ -124,9 +127,7 @@ async def pulled(node: NodeRole, query: bytes, stored: Stored) -> AsyncIterator[
     count = 0
     while count < stored.page_count:
         pull = Pull(query, stored.run, stored.partition, count)
-        pages = await node.scheduler.in_background(
-            partial(node.member_calls.ask, stored.node, PULL, pull, list[bytes], CALL_TIMEOUT_US)
-        )
+        pages = await node.scheduler.in_background(partial(node.member_calls.ask, stored.node, PULL, pull))
         if not pages:
             raise OutputLostError(stored.node)
         count += len(pages)

@@ -87,9 +87,9 @@ class TaskRunner:
         self._queries: dict[bytes, _Query] = {}
         self._places = asyncio.Semaphore(TASKS_MAX)
         copies.snapshots_in_use = self._snapshots
-        node.member_calls.answer(messages.RUN, Run, self._on_run)
-        node.member_calls.answer(messages.PULL, Pull, self._on_pull)
-        node.member_calls.answer(messages.KEEP, Keep, self._on_keep)
+        node.member_calls.answer(messages.RUN, self._on_run)
+        node.member_calls.answer(messages.PULL, self._on_pull)
+        node.member_calls.answer(messages.KEEP, self._on_keep)
 
     @property
     def run_count(self) -> int:

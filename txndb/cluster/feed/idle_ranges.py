@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from txndb.cluster.role import NodeRole
+from txndb.cluster.wire.member_calls import Call
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId, Timestamp
 from txndb.raft import quorum
 from txndb.raft.types import Config
@@ -20,14 +21,14 @@ from txndb.ranges.replica import Replica
 from txndb.sql.replication.feed import IdleSpan
 from txndb.txn.api import Span
 
-_SUBJECT: Final = "confirm terms"
-CONFIRM_TIMEOUT_US: Final = 500_000
-
 
 class ReplicaTerm(NamedTuple):
     range_id: RangeId
     replica_id: ReplicaId
     term: int
+
+
+_CONFIRM: Final = Call("confirm terms", list[ReplicaTerm], list[ReplicaTerm], timeout_us=500_000)
 
 
 @dataclass
@@ -48,7 +49,7 @@ class IdleRanges:
 
     def __init__(self, node: NodeRole) -> None:
         self._node = node
-        node.member_calls.answer(_SUBJECT, list[ReplicaTerm], self._on_confirm)
+        node.member_calls.answer(_CONFIRM, self._on_confirm)
 
     async def find(self, span: Span, since: Timestamp, at: Timestamp) -> list[IdleSpan]:
         """Return the ranges led here that overlap `span`, and certainly have no version above `since` up to `at`."""
@@ -75,7 +76,7 @@ class IdleRanges:
         answers: asyncio.Queue[list[ReplicaTerm]] = asyncio.Queue()
 
         async def ask(peer: NodeId, terms: list[ReplicaTerm]) -> None:
-            answer = await node.member_calls.ask(peer, _SUBJECT, terms, list[ReplicaTerm], CONFIRM_TIMEOUT_US)
+            answer = await node.member_calls.ask(peer, _CONFIRM, terms)
             answers.put_nowait(answer or [])
 
         for peer, terms in questions.items():

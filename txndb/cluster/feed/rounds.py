@@ -16,16 +16,14 @@ from txndb.cluster.feed.idle_ranges import IdleRanges
 from txndb.cluster.feed.quiet_streams import QuietStreams
 from txndb.cluster.feed.reading import WindowReader
 from txndb.cluster.role import NodeRole
+from txndb.cluster.wire.member_calls import Call
 from txndb.primitives.ids import Timestamp, physical_us
 from txndb.sql.replication.feed import IdleSpan, Window
 from txndb.sql.replication.positions import end_of
 from txndb.storage.changes import Change
 from txndb.txn.api import Span
-from txndb.txn.gather import gather
 
 ROUND_S: Final = 0.2
-CALL_TIMEOUT_US: Final = 1_000_000
-_SUBJECT: Final = "idle ranges"
 
 
 class RoundRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -36,6 +34,9 @@ class RoundRequest(msgspec.Struct, frozen=True, array_like=True):
     span: Span = (b"", b"")
     since: Timestamp = Timestamp(0)
     at: Timestamp = Timestamp(0)
+
+
+_ROUND: Final = Call("idle ranges", RoundRequest, list[IdleSpan], timeout_us=1_000_000)
 
 
 class ClusterFeed:
@@ -49,7 +50,7 @@ class ClusterFeed:
         self._next_round_s = 0.0
         self._wanted_spans: set[Span] = set()
         self._wanted_since = Timestamp(0)
-        node.member_calls.answer(_SUBJECT, RoundRequest, self._on_round)
+        node.member_calls.answer(_ROUND, self._on_round)
 
     async def next_window(self, index_spans: Sequence[Span], since: Timestamp, sleep_s: float = 0) -> Window:
         if sleep_s:
@@ -90,15 +91,8 @@ class ClusterFeed:
         if not spans:
             return Window(at)
         request = RoundRequest([], (spans[0][0], spans[-1][1]), since, at)
-        return Window(at, await self._ask_all(request))
-
-    async def _ask_all(self, request: RoundRequest) -> list[IdleSpan]:
-        node = self._node
-        calls = [
-            node.member_calls.ask(member, _SUBJECT, request, list[IdleSpan], CALL_TIMEOUT_US)
-            for member in (node.node, *node.live_peers)
-        ]
-        return [span for answer in await gather(calls) for span in answer or ()]
+        answers = await self._node.member_calls.ask_all(_ROUND, request)
+        return Window(at, [span for answer in answers.values() for span in answer])
 
     async def _on_round(self, request: RoundRequest) -> list[IdleSpan]:
         if (wait_us := self._node.clock.wait_us_until_past(request.at)) > 0:

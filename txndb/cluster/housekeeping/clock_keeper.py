@@ -14,12 +14,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from txndb.cluster.catalogleases.rows import lease_duration_us
 from txndb.cluster.clocks import offset, problems, watch
 from txndb.cluster.clocks.lowering import BoundLowering
-from txndb.cluster.clocks.queries import ClockQueries
+from txndb.cluster.clocks.queries import query_clock
 from txndb.cluster.clocks.watch import ClockWatch
 from txndb.cluster.identity import Identity
 from txndb.cluster.placement.placement import Placement
@@ -39,9 +40,8 @@ class ClockKeeper:
     def __init__(self, node: NodeRole, placement: Placement) -> None:
         self._node = node
         self._placement = placement
-        self.queries = ClockQueries(node)
         locality = tuple(map("=".join, node.options.locality.items()))
-        self.watch = ClockWatch(node.env, node.clock, self.queries, locality)
+        self.watch = ClockWatch(node.env, node.clock, partial(query_clock, node), locality)
         self.lowering = BoundLowering(node, node.clock_bound)
         self._warnings = problems.EarlyWarnings(node.clock, lambda text: node.env.event(text))
         self._comparing = False
@@ -225,7 +225,7 @@ class ClockKeeper:
         if (node.identity.cluster_id, node.node) in self.watch.refused:
             node.retire()
 
-    def reading(self, *, cluster_id: bytes, has_room: bool) -> bytes:
+    def reading(self, *, cluster_id: bytes, has_room: bool) -> watch.ClockReading:
         """Answer another member's request for this node's time."""
         node = self._node
         return watch.answer(

@@ -19,7 +19,7 @@ import msgspec
 from txndb.cluster.housekeeping.garbage import GarbageCollector, holds_much
 from txndb.cluster.placement.inventory import cover_all
 from txndb.cluster.role import NodeRole
-from txndb.cluster.wire.member_calls import MemberCalls
+from txndb.cluster.wire.member_calls import Call
 from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.ranges.descriptor import RangeDescriptor
@@ -28,10 +28,8 @@ from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, read_prote
 from txndb.sql.ddl.index_data.garbage import RetiredSpan, read_retired
 from txndb.sql.session.shared.cluster import Purged
 
-SUBJECT: Final = "purge"
 ROUND_US: Final = 5_000_000
 """How long a leader works before it reports."""
-CALL_TIMEOUT_US: Final = 30_000_000
 PAUSE_S: Final = 0.1
 STUCK_US: Final = 30_000_000
 """The statement fails if no round has made progress for this long."""
@@ -52,14 +50,16 @@ class PurgeReport(msgspec.Struct, array_like=True):
     """The number of ranges in which data stays for a protected timestamp."""
 
 
+_PURGE: Final = Call("purge", PurgeRequest, PurgeReport, timeout_us=30_000_000)
+
+
 class Purge:
     """Leads the purges that one node's sessions ask for, and does that node's part in all purges."""
 
-    def __init__(self, node: NodeRole, calls: MemberCalls, garbage: GarbageCollector) -> None:
+    def __init__(self, node: NodeRole, garbage: GarbageCollector) -> None:
         self._node = node
-        self._calls = calls
         self._garbage = garbage
-        calls.answer(SUBJECT, PurgeRequest, self._purge_own_ranges)
+        node.member_calls.answer(_PURGE, self._purge_own_ranges)
 
     async def run(self, *, ignores_protection: bool) -> Purged:
         """Delete the retired spans in all ranges. Raises `UnavailableError` if some range stays unavailable."""
@@ -68,14 +68,7 @@ class Purge:
         deleted_count = 0
         progressed_us = node.env.time.monotonic_us()
         while node.env.time.monotonic_us() - progressed_us < STUCK_US:
-            members = sorted({node.node, *node.live_peers})
-            answers = await asyncio.gather(
-                *[
-                    self._calls.ask(member, SUBJECT, request, PurgeReport, CALL_TIMEOUT_US)
-                    for member in members
-                ]
-            )
-            reports = [report for report in answers if report is not None]
+            reports = (await node.member_calls.ask_all(_PURGE, request)).values()
             deleted_count += sum(report.deleted_count for report in reports)
             finished = [descriptor for report in reports for descriptor in report.finished]
             if cover_all(sorted(finished, key=lambda descriptor: descriptor.start)):

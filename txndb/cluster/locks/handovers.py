@@ -16,13 +16,12 @@ import msgspec
 
 from txndb.cluster.environment import Environment
 from txndb.cluster.replicas.store import Store
-from txndb.cluster.wire.member_calls import MemberCalls
+from txndb.cluster.wire.member_calls import Call, MemberCalls
 from txndb.primitives.ids import NodeId, RangeId
 from txndb.ranges.handover import add_piece
 from txndb.ranges.outputs import Handover
 from txndb.ranges.replica import Replica
 
-SUBJECT: Final = "locks"
 OFFER_LASTS_S: Final = 5.0
 """How long the old leader keeps a table of which no piece is requested."""
 
@@ -32,6 +31,9 @@ class PieceRequest(msgspec.Struct, frozen=True, array_like=True):
     term: int
     """The term of the new leader."""
     number: int
+
+
+PIECE: Final = Call[PieceRequest, bytes | None]("locks", PieceRequest, bytes | None)
 
 
 class HandoverNode(Protocol):
@@ -68,7 +70,7 @@ class Handovers:
         self._node = node
         self._calls = calls
         self._offers: dict[tuple[RangeId, int], _Offer] = {}
-        calls.answer(SUBJECT, PieceRequest, self._answer)
+        calls.answer(PIECE, self._answer)
 
     @property
     def are_pending(self) -> bool:
@@ -107,7 +109,7 @@ class Handovers:
         number = 0
         while replica.handover is handover and handover.is_arriving:
             request = PieceRequest(replica.range_id, handover.term, number)
-            piece = await self._calls.ask(source, SUBJECT, request, bytes)
+            piece = await self._calls.ask(source, PIECE, request)
             if piece is None or not add_piece(handover, piece):
                 self._node.env.event(
                     f"range {replica.range_id}: node {source} did not hand over its locks, so it counts as failed"

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from txndb.cluster.role import NodeRole
-from txndb.cluster.wire.member_calls import MemberCalls
+from txndb.cluster.wire.member_calls import Call, MemberCalls
 from txndb.primitives.ids import NodeId, RangeId
 from txndb.ranges.handover import HANDOVER_BYTES_MAX, cut_into_pieces, join_piece
 from txndb.ranges.leaseholder import Leaseholder
@@ -23,7 +23,6 @@ from txndb.ranges.replica import Replica
 from txndb.txn.locks import reporting
 from txndb.txn.locks.reporting import ReclaimedRange
 
-SUBJECT: Final = "reclaim"
 WAIT_S: Final = 1.0
 POLL_S: Final = 0.05
 """How often the leader checks whether a member has fallen silent. A longer pause of its own counts only this much."""
@@ -56,6 +55,9 @@ class _Copy(NamedTuple):
     pieces: Iterator[tuple[RangeId, bytes]]
 
 
+REPORT: Final = Call("reclaim", ReportRequest, ReportAnswer)
+
+
 class Reclaims:
     """Asks for reports on behalf of one node's leaders, and answers for its transactions."""
 
@@ -67,7 +69,7 @@ class Reclaims:
         self._new_leaders: dict[Replica, Leaseholder] = {}
         self._unsent: dict[tuple[ReportId, int], _Copy] = {}
         """The rest of each large report, by the request that is expected next."""
-        calls.answer(SUBJECT, ReportRequest, self._answer)
+        calls.answer(REPORT, self._answer)
 
     # -- the leader ----------------------------------------------------------------------------------------
 
@@ -135,9 +137,7 @@ class Reclaims:
         copy_id = None
         number = 0
         while True:
-            answer = await self._calls.ask(
-                member, SUBJECT, ReportRequest(report_id, number, ranges), ReportAnswer
-            )
+            answer = await self._calls.ask(member, REPORT, ReportRequest(report_id, number, ranges))
             if answer is None or copy_id not in (None, answer.copy_id):
                 return None
             if not all(

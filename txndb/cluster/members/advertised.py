@@ -6,16 +6,14 @@ the node back. It uses `debug.status`, which every release answers while it join
 
 from __future__ import annotations
 
-from typing import Final
-
-import msgspec
+from typing import Any, Final
 
 from txndb.cluster.environment import Transport
+from txndb.cluster.wire.member_calls import NOTHING, Call, as_json
 from txndb.cluster.wire.messages import JoinRequest
 from txndb.exceptions import TxndbError, UnavailableError
 
-STATUS_METHOD: Final = "debug.status"
-TIMEOUT_US: Final = 2_000_000
+STATUS: Final = Call("debug.status", NOTHING, as_json(dict[str, Any]), is_bare=True)
 REFUSALS_MAX: Final = 10
 """A joining node gives up after this many refusals. A single one may be due to a lost call."""
 HINT: Final = (
@@ -24,24 +22,17 @@ HINT: Final = (
 )
 
 
-class _Status(msgspec.Struct):
-    node: int
-    cluster_id: str
-
-
 async def check(transport: Transport, request: JoinRequest) -> None:
     """Raise `UnavailableError` unless the joining node itself answers at its address."""
     try:
-        answer = await transport.call(request.address, STATUS_METHOD, b"", TIMEOUT_US)
-        status = msgspec.json.decode(answer, type=_Status)
+        status = await STATUS.send(transport.call, request.address, None)
     except TxndbError as error:
         cause = error.message
-    except msgspec.MsgspecError:
-        cause = "its answer is malformed"
     else:
-        if status == _Status(request.node, request.cluster_id.hex()):
+        node, cluster_id = status.get("node"), status.get("cluster_id")
+        if (node, cluster_id) == (request.node, request.cluster_id.hex()):
             return
-        cause = f"another node answers there (node {status.node} of cluster {status.cluster_id})"
+        cause = f"another node answers there (node {node} of cluster {cluster_id})"
     raise UnavailableError(
         f"the cluster cannot reach this node at its advertised address {request.address}: {cause}", hint=HINT
     )

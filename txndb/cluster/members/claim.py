@@ -20,13 +20,13 @@ import msgspec
 
 from txndb.cluster.environment import Environment
 from txndb.cluster.identity import Identity
+from txndb.cluster.wire.member_calls import Call
 from txndb.cluster.wire.messages import Member
 from txndb.exceptions import DamagedError, StoreError, TxndbError, log_if_internal
 from txndb.primitives.ids import NodeId
 from txndb.releases.versions import BINARY_VERSION, UNANNOUNCED_RELEASE
 
 CLAIM_TIMEOUT_US = 1_000_000
-METHOD = "claim"
 
 
 class NodeClaim(msgspec.Struct, frozen=True, array_like=True):
@@ -46,18 +46,13 @@ class ClaimAnswer(msgspec.Struct, frozen=True, array_like=True):
     """The `BINARY_VERSION` of the node that answers, whichever version it holds."""
 
 
-_encode = msgspec.msgpack.Encoder().encode
-_decode_claim = msgspec.msgpack.Decoder(NodeClaim).decode
-_decode_answer = msgspec.msgpack.Decoder(ClaimAnswer).decode
+CLAIM = Call("claim", NodeClaim, ClaimAnswer, CLAIM_TIMEOUT_US, is_bare=True)
 
 
-def answer_claim(cluster_id: bytes, node: NodeId, members: dict[NodeId, Member], payload: bytes) -> bytes:
+def answer(cluster_id: bytes, node: NodeId, members: dict[NodeId, Member], claim: NodeClaim) -> ClaimAnswer:
     """Answer a starting process's `NodeClaim` with this member's id and the latest known incarnation of that node."""
-    claim = _decode_claim(payload)
     member = members.get(claim.node)
-    return _encode(
-        ClaimAnswer(cluster_id, node, member.incarnation if member is not None else 0, BINARY_VERSION)
-    )
+    return ClaimAnswer(cluster_id, node, member.incarnation if member is not None else 0, BINARY_VERSION)
 
 
 async def check_sole_process(
@@ -68,16 +63,16 @@ async def check_sole_process(
     `identity` is as the directory has it, before this start. Takes at most `CLAIM_TIMEOUT_US`. Return the answers
     of the running members by their addresses.
     """
-    claim = _encode(NodeClaim(identity.cluster_id, identity.node))
+    claim = NodeClaim(identity.cluster_id, identity.node)
 
     async def ask(address: str) -> ClaimAnswer | None:
         deadline_us = env.time.monotonic_us() + CLAIM_TIMEOUT_US
         while (left_us := deadline_us - env.time.monotonic_us()) > 0:
             try:
-                return _decode_answer(await env.transport.call(address, METHOD, claim, left_us))
+                return await CLAIM.send(env.transport.call, address, claim, left_us)
             except DamagedError:
                 continue  # some process listens there, and it may be the original
-            except (TxndbError, msgspec.MsgspecError) as error:
+            except TxndbError as error:
                 log_if_internal(error)
                 return None  # it is down, starting, or of another version
         return None

@@ -35,11 +35,11 @@ import msgspec
 from txndb.cluster.clocks.bound import BoundNode, ClockBound
 from txndb.cluster.members.membership import Membership
 from txndb.cluster.replicas.store import Store
+from txndb.cluster.wire.member_calls import Call, unless_failed
 from txndb.cluster.wire.messages import Member
-from txndb.exceptions import StoreError, TxndbError, UnavailableError, log_if_internal
+from txndb.exceptions import StoreError, TxndbError, UnavailableError
 from txndb.primitives.ids import NodeId
 
-METHOD = "whereabouts"
 ASK_TIMEOUT_US = 1_000_000
 SILENCE_US = 5_000_000
 """How long a node that has moved to a new host waits for unresponsive members, if all that answer are on that host."""
@@ -59,8 +59,7 @@ class HostClockCheck(msgspec.Struct, frozen=True, array_like=True):
     bound_number: int = 0
 
 
-_encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(HostClockCheck).decode
+WHEREABOUTS = Call("whereabouts", HostClockCheck, HostClockCheck, ASK_TIMEOUT_US, is_bare=True)
 
 
 class HostClockNode(BoundNode, Protocol):
@@ -78,16 +77,15 @@ class HostClockNode(BoundNode, Protocol):
         """Run a coroutine as a task of the node."""
 
 
-def answer(host: HostClockNode, payload: bytes) -> bytes:
+def answer(host: HostClockNode, request: HostClockCheck) -> HostClockCheck:
     """Record a member's host, and answer with this node's."""
-    request = _decode(payload)
     if request.cluster_id != host.identity.cluster_id:
         raise StoreError(
             f"rejected a clock check from a node of another cluster ({request.cluster_id.hex()}): this node "
             f"belongs to cluster {host.identity.cluster_id.hex()}"
         )
     host.membership.merge(request.members)
-    return _encode(_describe_host(host, host.membership.snapshot()))
+    return _describe_host(host, host.membership.snapshot())
 
 
 def _describe_host(host: HostClockNode, members: list[Member]) -> HostClockCheck:
@@ -227,14 +225,10 @@ def _holds_all_replicas(host: HostClockNode) -> bool:
 async def _ask(host: HostClockNode, members: list[Member], join: list[str]) -> dict[NodeId, HostClockCheck]:
     """Ask the other members, at their last addresses and at those in `join`, and return the answers."""
     own_entry = [member for member in host.membership.snapshot() if member.node == host.node]
-    question = _encode(_describe_host(host, own_entry))
+    question = _describe_host(host, own_entry)
 
     async def ask(address: str) -> HostClockCheck | None:
-        try:
-            return _decode(await host.env.transport.call(address, METHOD, question, ASK_TIMEOUT_US))
-        except (TxndbError, msgspec.MsgspecError) as error:
-            log_if_internal(error)
-            return None  # it is down, starting, or of another version
+        return await unless_failed(WHEREABOUTS.send(host.env.transport.call, address, question))
 
     addresses = sorted(
         {peer.address for peer in members if peer.address and peer.node != host.node} | {*join}

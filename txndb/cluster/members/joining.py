@@ -14,17 +14,16 @@ import msgspec
 
 from txndb.cluster.clocks.bound import BOUND_MAX_US, BoundNode, ClockBound
 from txndb.cluster.members import advertised
-from txndb.cluster.members.membership import Membership, decode_join_response, encode_join
+from txndb.cluster.members.membership import Membership
 from txndb.cluster.members.version import ClusterVersion
 from txndb.cluster.wire.envelopes import PROTOCOL_VERSION
+from txndb.cluster.wire.member_calls import NOTHING, RAW, Call
 from txndb.cluster.wire.messages import JoinRequest, JoinResponse
 from txndb.exceptions import ProtocolError, StoreError, TxndbError, UnavailableError
 from txndb.txn.routing import RangeCache
 
-JOIN_METHOD: Final = "join"
-CLUSTER_ID_METHOD: Final = "cluster-id"
-JOIN_TIMEOUT_US: Final = 10_000_000
-CHECK_TIMEOUT_US: Final = 1_000_000
+JOIN: Final = Call("join", JoinRequest, JoinResponse, timeout_us=10_000_000, is_bare=True)
+CLUSTER_ID: Final = Call("cluster-id", NOTHING, RAW, timeout_us=1_000_000, is_bare=True)
 JOIN_PAUSE_S: Final = 0.2
 
 
@@ -127,7 +126,7 @@ async def check_cluster(node: JoiningNode, addresses: list[str]) -> None:
     """Raise `StoreError` if a restarted node's `--join` addresses belong to another cluster than its store."""
     for address in addresses:
         try:
-            answer = await node.env.transport.call(address, CLUSTER_ID_METHOD, b"", CHECK_TIMEOUT_US)
+            answer = await CLUSTER_ID.send(node.env.transport.call, address, None)
         except UnavailableError:
             continue
         if answer and answer != node.cluster_id:
@@ -155,8 +154,7 @@ async def _ask(node: JoiningNode, address: str, *, id_only: bool = False) -> Joi
         id_only=id_only,
         binary_version=node.version.binary_version,
     )
-    payload = await node.env.transport.call(address, JOIN_METHOD, encode_join(request), JOIN_TIMEOUT_US)
-    return decode_join_response(payload)
+    return await JOIN.send(node.env.transport.call, address, request)
 
 
 def _learn_ranges(node: JoiningNode, response: JoinResponse) -> None:

@@ -39,8 +39,6 @@ NEXT_NODE_KEY = SYSTEM + b"cluster\0next-node"
 NEXT_RANGE_KEY = SYSTEM + b"cluster\0next-range"
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_join = msgspec.msgpack.Decoder(JoinRequest).decode
-_decode_response = msgspec.msgpack.Decoder(JoinResponse).decode
 
 
 def member_key(node: NodeId) -> bytes:
@@ -159,10 +157,9 @@ class Membership:
         for node in sorted(self.others(), key=lambda peer: peer < self._node.node)[:count]:
             self.send_members_to(node)
 
-    async def admit(self, kv: KV, clock_bound: ClockBound, payload: bytes) -> bytes:
+    async def admit(self, kv: KV, clock_bound: ClockBound, request: JoinRequest) -> JoinResponse:
         """Answer a join request (a unary call). Raises `StoreError` for another cluster or protocol, and for an invalid
         address, which every member would store but none could dial."""
-        request = _decode_join(payload)
         if request.version != PROTOCOL_VERSION:
             raise StoreError(
                 f"the joining node uses peer protocol version {request.version}, but this cluster uses "
@@ -184,7 +181,7 @@ class Membership:
         self._node.version.must_support(request.binary_version)
         clock_bound.check_host_known()
         if request.id_only:
-            return self._encode_response(await self._new_node_id(kv))
+            return self._response(await self._new_node_id(kv))
         known = self.members.get(request.node)
         if known is None and request.node:  # An older version, which sends node 0, answers no calls yet.
             await advertised.check(self._node.env.transport, request)
@@ -218,49 +215,35 @@ class Membership:
         await self.write_row(kv, member)
         # The response is built after the merge, from which point a raise of the clock error bound that omits the new
         # node fails on this member.
-        return self._encode_response(node)
+        return self._response(node)
 
     async def _new_node_id(self, kv: KV) -> NodeId:
         """Allocate a node id above all known ones: the counter may have lost commits in a recovery (G13)."""
         highest = max([self._node.node, *self.members, *self._node.policy.stages])
         return NodeId(await take_number(kv, NEXT_NODE_KEY, highest + 1))
 
-    def _encode_response(self, node: NodeId) -> bytes:
+    def _response(self, node: NodeId) -> JoinResponse:
         identity = self._node.identity
-        return _encode(
-            JoinResponse(
-                cluster_id=self._node.cluster_id,
-                node=node,
-                error_bound_us=identity.error_bound_us,
-                latest_bound_us=identity.latest_bound_us,
-                members=self.snapshot(),
-                descriptors=self._node.descriptors(),
-                off_host=identity.left_host,
-                settled_us=identity.settled_bound_us,
-                promised_version=identity.promised_version,
-                version=identity.version,
-                time_offset_us=identity.time_offset_us,
-                time_offset_changed_us=identity.time_offset_changed_us,
-                bound_number=identity.bound_number,
-            )
+        return JoinResponse(
+            cluster_id=self._node.cluster_id,
+            node=node,
+            error_bound_us=identity.error_bound_us,
+            latest_bound_us=identity.latest_bound_us,
+            members=self.snapshot(),
+            descriptors=self._node.descriptors(),
+            off_host=identity.left_host,
+            settled_us=identity.settled_bound_us,
+            promised_version=identity.promised_version,
+            version=identity.version,
+            time_offset_us=identity.time_offset_us,
+            time_offset_changed_us=identity.time_offset_changed_us,
+            bound_number=identity.bound_number,
         )
 
     @staticmethod
     async def write_row(kv: KV, member: Member) -> None:
         """Record a member in range 1."""
         await change_row(kv, member_key(member.node), lambda _: _encode(member))
-
-
-def encode_join(request: JoinRequest) -> bytes:
-    return _encode(request)
-
-
-def decode_join_response(payload: bytes) -> JoinResponse:
-    """Decode the response to a join request. Raises `ProtocolError` if it is malformed."""
-    try:
-        return _decode_response(payload)
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise ProtocolError(f"malformed response to a join request: {error}") from error
 
 
 async def take_number(kv: KV, key: bytes, minimum: int) -> int:

@@ -19,21 +19,16 @@ import msgspec
 
 from txndb.cluster.environment import Environment
 from txndb.cluster.identity import Identity
-from txndb.cluster.members.advertised import STATUS_METHOD
+from txndb.cluster.members.advertised import STATUS
 from txndb.cluster.members.claim import CLAIM_TIMEOUT_US, ClaimAnswer
-from txndb.exceptions import StoreError, TxndbError, log_if_internal
+from txndb.cluster.wire.member_calls import unless_failed
+from txndb.exceptions import StoreError
 from txndb.releases.versions import BINARY_VERSION, PREVIOUS_VERSION
 
 STOP_ALL_NODES: Final = (
     f"Only a cluster that is finalized at version {PREVIOUS_VERSION} can be upgraded node by node. Stop all nodes, "
     "copy their data directories, and start them on this release without --hold-version."
 )
-
-
-class _Status(msgspec.Struct, frozen=True):
-    """The part of a member's status that matters here."""
-
-    cluster_version: int = 1
 
 
 def lifted(identity: Identity) -> Identity:
@@ -79,12 +74,8 @@ async def check_running_members(
 
 async def _version_in_use(env: Environment, address: str) -> int:
     """Ask a member for its cluster version, which lags behind the others' if a raise was interrupted."""
-    try:
-        status = await env.transport.call(address, STATUS_METHOD, b"", CLAIM_TIMEOUT_US)
-    except TxndbError as error:
-        log_if_internal(error)
-        return PREVIOUS_VERSION
-    return msgspec.json.decode(status, type=_Status).cluster_version
+    status = await unless_failed(STATUS.send(env.transport.call, address, None, CLAIM_TIMEOUT_US))
+    return PREVIOUS_VERSION if status is None else int(status.get("cluster_version", 1))
 
 
 def check_joined_version(version: int) -> None:

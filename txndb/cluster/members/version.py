@@ -30,12 +30,12 @@ import msgspec
 
 from txndb.cluster.environment import Environment
 from txndb.cluster.identity import Identity
+from txndb.cluster.wire.member_calls import RAW, Call, MemberCalls
 from txndb.cluster.wire.messages import Member
 from txndb.exceptions import ProtocolError, StoreError, TxndbError, UnavailableError
 from txndb.primitives.ids import NodeId
 from txndb.releases.versions import BINARY_VERSION
 
-METHOD: Final = "cluster-version"
 CALL_TIMEOUT_US: Final = 3_000_000
 
 
@@ -51,8 +51,7 @@ class VersionCall(msgspec.Struct, frozen=True, array_like=True):
     """The intended recipient, since addresses get reused."""
 
 
-_encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(VersionCall).decode
+STEP: Final = Call("cluster-version", VersionCall, RAW, CALL_TIMEOUT_US, is_bare=True)
 
 
 class VersionNode(Protocol):
@@ -60,13 +59,11 @@ class VersionNode(Protocol):
 
     env: Environment
     node: NodeId
+    member_calls: MemberCalls
 
     @property
     def identity(self) -> Identity:
         """The node's identity. Raises `UnavailableError` before the node has one."""
-
-    async def call_member(self, to: NodeId, method: str, payload: bytes, timeout_us: int) -> bytes:
-        """Make a unary call to another member, through a relay if its route has one."""
 
     def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
         """Run a coroutine as a task of the node."""
@@ -124,14 +121,10 @@ class ClusterVersion:
         for in_use in (False, True):
             for member in members:
                 call = VersionCall(version, in_use, nodes, member.node)
-                if member.node == self._node.node:
-                    await self._apply_step(call)
-                else:
-                    await self._node.call_member(member.node, METHOD, _encode(call), CALL_TIMEOUT_US)
+                await self._node.member_calls.call(member.node, STEP, call)
 
-    async def on_call(self, payload: bytes) -> bytes:
+    async def on_call(self, call: VersionCall) -> bytes:
         """Apply one step of a version raise that another member runs."""
-        call = _decode(payload)
         if call.to != self._node.node:
             raise UnavailableError(f"expected node {call.to} at this address, found node {self._node.node}")
         await self._apply_step(call)

@@ -17,6 +17,7 @@ from txndb.cluster.placement.keeper import PolicyKeeper
 from txndb.cluster.placement.store_pool import AWAY_US, StorePool
 from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.role import NodeRole
+from txndb.cluster.wire.member_calls import NOTHING, Call
 from txndb.cluster.wire.messages import Member
 from txndb.exceptions import sql_error
 from txndb.exceptions.sqlstate import SqlState
@@ -28,7 +29,7 @@ STOPPING_US: Final = 60_000_000
 """How long a decommissioned node gets to stop by itself, in addition to its wait for clients (rule Y9). After that,
 the other nodes ignore its messages anyway.
 """
-_CONNECTION_WAIT: Final = "connection wait"
+_CONNECTION_WAIT: Final = Call("connection wait", NOTHING, int)
 
 
 class Decommissioner:
@@ -41,7 +42,7 @@ class Decommissioner:
         self._is_advancing = False
         self._stopping_since_us: dict[NodeId, int] = {}
         self._connection_waits_us: dict[NodeId, int] = {}
-        node.member_calls.answer(_CONNECTION_WAIT, bool, self._on_connection_wait)
+        node.member_calls.answer(_CONNECTION_WAIT, lambda _: node.options.connection_wait_us)
 
     # -- operator commands ---------------------------------------------------------------------------------
 
@@ -187,13 +188,10 @@ class Decommissioner:
         stopping_us = now_us - self._stopping_since_us.setdefault(node_id, now_us)
         # Most nodes have stopped by half of the limit, and the other half leaves time to repeat a lost call.
         if stopping_us > STOPPING_US // 2 and node_id not in self._connection_waits_us:
-            wait_us = await node.member_calls.ask(node_id, _CONNECTION_WAIT, True, int)
+            wait_us = await node.member_calls.ask(node_id, _CONNECTION_WAIT, None)
             if wait_us is not None:
                 self._connection_waits_us[node_id] = wait_us
         return stopping_us > STOPPING_US + self._connection_waits_us.get(node_id, 0)
-
-    async def _on_connection_wait(self, _: bool) -> int:
-        return self._node.options.connection_wait_us
 
     def _has_current_policy(self, member: NodeId) -> bool:
         report = self._store_pool.reports.get(member)

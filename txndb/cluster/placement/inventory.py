@@ -9,14 +9,12 @@ from typing import Final
 import msgspec
 
 from txndb.cluster.role import NodeRole
+from txndb.cluster.wire.member_calls import Call
 from txndb.encoding.keys import KEY_MAX, KEY_MIN
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId, Timestamp
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.replica import Replica
-from txndb.txn.gather import gather
 from txndb.txn.routing import RangeCache
-
-SUBJECT: Final = "inventory"
 
 InventoryQuestion = bool | Sequence[tuple[bytes, bytes]]
 """The key spans whose replicas are wanted, or True for all replicas."""
@@ -73,6 +71,9 @@ class Inventory(msgspec.Struct, frozen=True, array_like=True):
     work: list[RangeOperation]
 
 
+INVENTORY: Final = Call[InventoryQuestion, Inventory]("inventory", InventoryQuestion, Inventory)
+
+
 def report_replica(replica: Replica) -> ReplicaReport:
     """Describe a replica's current state."""
     report = ReplicaReport(replica.range_id, replica.replica_id, replica.raft.term, replica.raft.quiesced)
@@ -92,15 +93,7 @@ def report_replica(replica: Replica) -> ReplicaReport:
 
 async def collect_inventories(node: NodeRole, spans: Sequence[tuple[bytes, bytes]] = ()) -> list[Inventory]:
     """Return the inventories of the members that answer. They may leave out the replicas outside `spans`."""
-    question = spans or True
-    members = [node.node, *(peer for peer in node.live_peers if peer not in node.store.resources.absent)]
-    answers = await gather(
-        [
-            node.member_calls.ask(member, SUBJECT, question=question, answer=Inventory)
-            for member in sorted(members)
-        ]
-    )
-    return [answer for answer in answers if answer is not None]
+    return list((await node.member_calls.ask_all(INVENTORY, spans or True)).values())
 
 
 def ranges_of(inventories: list[Inventory], known: list[RangeDescriptor]) -> list[RangeDescriptor]:

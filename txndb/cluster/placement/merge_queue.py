@@ -24,6 +24,7 @@ from txndb.cluster.placement.load_splits import is_cold
 from txndb.cluster.placement.replicate_queue import ReplicateQueue
 from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.role import NodeRole
+from txndb.cluster.wire.member_calls import Call
 from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import RangeId, make_timestamp
 from txndb.ranges import api
@@ -33,9 +34,7 @@ from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import RangeState
 from txndb.sql.backup.protected_timestamps import read_protected_timestamps, read_protections_in_force
-from txndb.txn.gather import gather
 
-SUBJECT: Final = "neighbours"
 POLL_S: Final = 0.02
 STEP_US: Final = 500_000
 """The timeout of each step while the right range is frozen, during which its clients wait."""
@@ -62,6 +61,9 @@ class HoldsRangesQuery(msgspec.Struct, frozen=True, array_like=True):
     right: RangeDescriptor
 
 
+_HOLDS_BOTH: Final = Call("neighbours", HoldsRangesQuery, bool)
+
+
 class MergeQueue:
     """Merges the ranges that one node leads into their left neighbours."""
 
@@ -73,7 +75,7 @@ class MergeQueue:
         self._attempts: dict[RangeId, tuple[int, int]] = {}
         """For each range: the number of merge attempts, and the time of the last."""
         self.merged_count = 0
-        node.member_calls.answer(SUBJECT, HoldsRangesQuery, self._confirm_both_ranges)
+        node.member_calls.answer(_HOLDS_BOTH, self._confirm_both_ranges)
 
     def on_time(self, leaders: list[Replica]) -> None:
         """Resume the merges in progress, or start one that is due. Called about once a second."""
@@ -211,12 +213,10 @@ class MergeQueue:
         return holder.serving and left.may_merge(holder.state.descriptor)
 
     async def _all_hold_both(self, left: RangeDescriptor, right: RangeDescriptor) -> bool:
-        ask = self._node.member_calls.ask
-        return all(
-            await gather(
-                [ask(member, SUBJECT, HoldsRangesQuery(left, right), bool) for member in right.nodes()]
-            )
+        answers = await self._node.member_calls.ask_all(
+            _HOLDS_BOTH, HoldsRangesQuery(left, right), right.nodes()
         )
+        return all(map(answers.get, right.nodes()))
 
     async def _confirm_both_ranges(self, query: HoldsRangesQuery) -> bool:
         store = self._node.store

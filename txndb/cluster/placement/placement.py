@@ -9,7 +9,7 @@ from typing import Final
 from txndb.cluster.placement.decommission import Decommissioner
 from txndb.cluster.placement.fitness import Fitness
 from txndb.cluster.placement.inventory import (
-    SUBJECT,
+    INVENTORY,
     Inventory,
     InventoryQuestion,
     OperationKind,
@@ -57,7 +57,7 @@ class Placement:
         self._survey_due = True
         self._probe_due = False
         self._rounds_skipped = 0
-        node.member_calls.answer(SUBJECT, InventoryQuestion, self._inventory)
+        node.member_calls.answer(INVENTORY, self._inventory)
 
     def _is_member(self) -> bool:
         node = self._node

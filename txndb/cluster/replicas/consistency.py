@@ -19,6 +19,7 @@ from typing import Final
 import msgspec
 
 from txndb.cluster.replicas.role import HoldingNode
+from txndb.cluster.wire.member_calls import NOTHING, Call, as_json
 from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import RangeId, ReplicaId
 from txndb.raft import quorum
@@ -38,7 +39,6 @@ SILENT_FACTOR: Final = 2
 ANSWERING_FACTOR: Final = RUNNING_MAX + 2
 """That multiple while some follower answers without a checksum. It may be dividing its time among several ranges."""
 ASK_EVERY_S: Final = 0.2
-SUBJECT: Final = "checksum"
 RANDOM_POSITIONS: Final = 2**32
 
 
@@ -49,6 +49,11 @@ class ChecksumRequest(msgspec.Struct, frozen=True, array_like=True):
     replica: ReplicaId
     index: int
     agreed: bytes = b""
+
+
+_CHECKSUM: Final = Call("checksum", ChecksumRequest, bytes)
+ALL_CHECKSUMS: Final = Call("debug.checksums", NOTHING, as_json(dict[int, tuple[int, str]]), is_bare=True)
+"""For `txndb demo`: the applied index and the checksum of each of a node's replicas, by range id."""
 
 
 def running_checksums(pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
@@ -77,7 +82,7 @@ class ConsistencyChecker:
         self._next_key: bytes | None = None
         self.checking: set[RangeId] = set()
         self.checked_count = self.differing_count = self.quarantined_count = 0
-        node.member_calls.answer(SUBJECT, ChecksumRequest, self._answer)
+        node.member_calls.answer(_CHECKSUM, self._answer)
 
     def on_time(self, lease_count: int) -> None:
         """Start the next check when it is due. Checks are spread over the interval."""
@@ -190,7 +195,7 @@ class ConsistencyChecker:
                 await self._ask(ChecksumRequest(range_id, replica_id, index, agreed))
 
     async def _ask(self, question: ChecksumRequest) -> bytes | None:
-        return await self._node.member_calls.ask(node_of(question.replica), SUBJECT, question, bytes)
+        return await self._node.member_calls.ask(node_of(question.replica), _CHECKSUM, question)
 
     async def _answer(self, request: ChecksumRequest) -> bytes:
         """Return this replica's checksum at the requested index, or b"" if it is not available yet.

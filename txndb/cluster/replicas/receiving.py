@@ -49,7 +49,7 @@ class SnapshotReceiver:
         self._replica_gc = replica_gc
         self.transfer: SnapshotTransfer | None = None
         self.ingested_file_count = 0
-        node.member_calls.answer(POSITION, SnapshotHeader, self._report_position)
+        node.member_calls.answer(POSITION, self._report_position)
 
     async def receive(self, header: bytes, chunks: AsyncIterator[bytes]) -> bytes:
         """Receive a stream. Raises `DamagedError` if it is corrupted, and `ProtocolError` if it is not a snapshot."""

@@ -124,7 +124,7 @@ class SnapshotSender:
         until_s = loop.time() + RESUME_S
         while outgoing.read_count >= RESUMED_CHUNKS_MIN and loop.time() < until_s and _is_due(replica, to):
             await asyncio.sleep(ASK_EVERY_S)
-            position = await self._node.member_calls.ask(node_of(to), POSITION, outgoing.head, int)
+            position = await self._node.member_calls.ask(node_of(to), POSITION, outgoing.head)
             if position is not None:
                 return position
         return 0

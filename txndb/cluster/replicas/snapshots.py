@@ -18,6 +18,7 @@ from itertools import chain
 import msgspec
 
 from txndb.cluster.wire.envelopes import Chain
+from txndb.cluster.wire.member_calls import Call
 from txndb.exceptions import DamagedError, InternalError, ProtocolError
 from txndb.primitives.ids import RangeId, ReplicaId
 from txndb.raft.types import SnapshotMessage
@@ -30,8 +31,6 @@ from txndb.storage.versioned import VersionedEngine
 CHUNK_BYTES = 256 * 1024
 RESEND_CHUNKS_MAX = 16
 """How many of the last chunks can be resent. This is more than any transport has in flight."""
-POSITION = "snapshot position"
-"""The subject of the call that asks a receiver how many chunks of a snapshot it has."""
 
 Pairs = list[tuple[bytes, bytes]]
 
@@ -51,6 +50,10 @@ class SnapshotHeader(msgspec.Struct, frozen=True, array_like=True):
     def view(self) -> tuple[RangeId, SnapshotMessage]:
         """Identifies one leader's state at one index, which yields the same chunks whenever it is sent."""
         return self.range_id, self.message
+
+
+POSITION = Call("snapshot position", SnapshotHeader, int)
+"""Asks a receiver how many chunks of a snapshot it has."""
 
 
 _encode = msgspec.msgpack.Encoder().encode

@@ -8,26 +8,21 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
 from txndb.cluster.catalogleases import NodeLeases
 from txndb.cluster.role import NodeRole
-from txndb.cluster.wire.messages import Member
+from txndb.cluster.wire.member_calls import Call
 from txndb.encoding.keys import decode_table_prefix
-from txndb.exceptions import TxndbError, UnavailableError, log_if_internal
 from txndb.memory.shortage import Owner
 from txndb.ranges.lockitems import EXCLUSIVE
 from txndb.ranges.locks import LockTable
 from txndb.sql.catalog.activity import ClusterActivity, MemoryUse, RowLocks
 from txndb.sql.session.monitoring import own_thread, wait_notices
 from txndb.sql.session.shared.registry import Sessions
-from txndb.txn.gather import gather
 
-T = TypeVar("T")
-METHOD: Final = "sessions"
-CALL_TIMEOUT_US: Final = 2_000_000
 LOCKS_SEEN: Final = 256
 """How many of a transaction's locks in one range are examined to find the tables that it has locked."""
 
@@ -44,7 +39,9 @@ class ActivityRequest(msgspec.Struct, frozen=True):
     terminate: bool = False
 
 
-_encode: Final = msgspec.msgpack.Encoder().encode
+_SURVEY: Final = Call[ActivityRequest, ClusterActivity | bool](
+    "sessions", ActivityRequest, ClusterActivity | bool, is_bare=True
+)
 
 
 class ActivityCollector:
@@ -55,13 +52,15 @@ class ActivityCollector:
         self._node = node
         self._sessions = sessions
         sessions.peers = self
+        node.member_calls.answer(_SURVEY, self._on_request)
 
     async def survey(self) -> ClusterActivity:
         """Return the sessions and locks of all nodes."""
-        parts = await self._ask_all(ClusterActivity)
+        peer_count = len(self._node.live_peers)
+        parts = [part for part in await self._ask_peers() if isinstance(part, ClusterActivity)]
         activity = self._local_activity()
-        activity.is_complete = None not in parts
-        for part in filter(None, parts):
+        activity.is_complete = len(parts) == peer_count
+        for part in parts:
             activity.sessions += part.sessions
             activity.locks += part.locks
             activity.memory += part.memory
@@ -71,36 +70,23 @@ class ActivityCollector:
 
     async def signal(self, process_id: int, *, terminate: bool) -> bool:
         """Signal a session of another node, and return whether it exists."""
-        return any(await self._ask_all(bool, process_id, terminate=terminate))
+        return True in await self._ask_peers(process_id, terminate=terminate)
 
-    async def _ask_all(
-        self, answer: type[T], process_id: int | None = None, *, terminate: bool = False
-    ) -> list[T | None]:
+    async def _ask_peers(
+        self, process_id: int | None = None, *, terminate: bool = False
+    ) -> list[ClusterActivity | bool]:
         node = self._node
+        cluster_id = node.identity.cluster_id
+        requests = {
+            peer: ActivityRequest(cluster_id, peer, process_id, terminate) for peer in node.live_peers
+        }
+        return list((await node.member_calls.ask_each(_SURVEY, requests)).values())
 
-        async def ask(peer: Member) -> T | None:
-            question = _encode(ActivityRequest(node.identity.cluster_id, peer.node, process_id, terminate))
-            try:
-                response = await node.call_member(peer.node, METHOD, question, CALL_TIMEOUT_US)
-                return msgspec.msgpack.decode(response, type=answer)
-            except (TxndbError, msgspec.DecodeError) as error:
-                log_if_internal(error)
-                return None
-
-        peers = [member for member in node.all_members() if member.node in node.live_peers]
-        return await gather([ask(peer) for peer in peers])
-
-    def on_call(self, payload: bytes) -> bytes:
-        """Answer another node's request."""
-        question = msgspec.msgpack.decode(payload, type=ActivityRequest)
-        if (question.cluster_id, question.to) != (self._node.identity.cluster_id, self._node.node):
-            raise UnavailableError(
-                f"expected node {question.to} of cluster {question.cluster_id.hex()} at this address, "
-                f"found node {self._node.node} of cluster {self._node.identity.cluster_id.hex()}"
-            )
-        if question.process_id is None:
-            return _encode(self._local_activity())
-        return _encode(self._sessions.signal_here(question.process_id, terminate=question.terminate))
+    def _on_request(self, request: ActivityRequest) -> ClusterActivity | bool:
+        self._node.member_calls.check_recipient(request.cluster_id, request.to)
+        if request.process_id is None:
+            return self._local_activity()
+        return self._sessions.signal_here(request.process_id, terminate=request.terminate)
 
     def _local_activity(self) -> ClusterActivity:
         holders = [replica.leaseholder for replica in self._node.store.active.leaders_in_use()]

@@ -6,10 +6,11 @@ does not answer is left out.
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from txndb.cluster.placement.tables import parse_column
 from txndb.cluster.role import NodeRole
+from txndb.cluster.wire.member_calls import NOTHING, Call
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import NodeId
 from txndb.ranges.contention import Conflict, ConflictCounts
@@ -20,11 +21,9 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import INTERNAL, SessionInfo, VirtualTable
 from txndb.sql.session.shared.statement_stats import Statements
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
-from txndb.txn.gather import gather
 
-T = TypeVar("T")
-_COUNTS: Final = "contention counts"
-_TEXTS: Final = "contention statements"
+_COUNTS: Final = Call("contention counts", NOTHING, list[tuple[Conflict, ConflictCounts]])
+_TEXTS: Final = Call("contention statements", list[int], list[StatementKey])
 _HIDDEN: Final = "<insufficient privilege>"
 _COLUMNS: Final = (
     "table_id:oid table_name:text waiting_query:text blocking_query:text waits total_wait_ms:float8 "
@@ -47,31 +46,25 @@ class ClusterContention:
     def __init__(self, node: NodeRole, statements: Statements) -> None:
         self._node = node
         self._statements = statements
-        node.member_calls.answer(_COUNTS, bool, self._on_counts)
-        node.member_calls.answer(_TEXTS, list[int], self._on_texts)
+        node.member_calls.answer(_COUNTS, self._on_counts)
+        node.member_calls.answer(_TEXTS, self._on_texts)
 
-    async def _on_counts(self, _: bool) -> list[tuple[Conflict, ConflictCounts]]:
+    def _on_counts(self, _: None) -> list[tuple[Conflict, ConflictCounts]]:
         holders = filter(None, (replica.leaseholder for replica in self._node.store.active.leaders_in_use()))
         waits = (waiter.counted for holder in holders for waiter in holder.locks.waiters())
         return self._node.contention.recent(filter(None, waits))
 
-    async def _on_texts(self, statement_ids: list[int]) -> list[StatementKey]:
+    def _on_texts(self, statement_ids: list[int]) -> list[StatementKey]:
         wanted = set(statement_ids)
         return [key for key, stats in self._statements.by_key.items() if stats.statement_id in wanted]
 
-    async def _ask(
-        self, nodes: list[NodeId], subject: str, question: object, answer: type[T]
-    ) -> dict[NodeId, T]:
-        answers = await gather([self._node.member_calls.ask(to, subject, question, answer) for to in nodes])
-        return {node: reply for node, reply in zip(nodes, answers, strict=True) if reply is not None}
-
-    async def collect(self, nodes: list[NodeId]) -> tuple[list[Contention], list[NodeId]]:
-        """Return the contention on these nodes, the longest total wait first, and the nodes that have answered."""
-        reports = await self._ask(nodes, _COUNTS, True, list[tuple[Conflict, ConflictCounts]])
+    async def collect(self) -> tuple[list[Contention], list[NodeId]]:
+        """Return the contention on all nodes, the longest total wait first, and the nodes that have answered."""
+        reports = await self._node.member_calls.ask_all(_COUNTS, None)
         conflicts = [pair for report in reports.values() for pair in report]
         statement_ids = {conflict.waiting_statement_id for conflict, _ in conflicts}
         statement_ids.update(conflict.blocking_statement_id for conflict, _ in conflicts)
-        texts = await self._ask(list(reports), _TEXTS, sorted(statement_ids), list[StatementKey])
+        texts = await self._node.member_calls.ask_all(_TEXTS, sorted(statement_ids), reports)
         by_id = {key.statement_id: key for keys in texts.values() for key in keys}
         totals: dict[tuple[int, StatementKey | None, StatementKey | None], ConflictCounts] = {}
         for (table_id, waiting_id, blocking_id), counts in conflicts:
@@ -89,7 +82,7 @@ class ClusterContention:
 
     def _rows(self, catalog: Catalog, info: SessionInfo) -> list[tuple[Datum, ...]]:
         """List the conflicts in which the user may see a statement, by the rules of pg_stat_activity."""
-        entries, _ = wait(self.collect([self._node.node, *self._node.live_peers]))
+        entries, _ = wait(self.collect())
         acl_checker = info.acl_checker(catalog)
         sees_all = acl_checker.acts_for(READ_ALL_STATS_ID)
 

@@ -134,7 +134,7 @@ class SqlNode:
             object_versions_table(node),
         ):
             self.services.virtual.register(table)
-        self.services.virtual.register(BucketLeases(node, placement.store_pool).table())
+        self.services.virtual.register(BucketLeases(node).table())
         self.contention = ClusterContention(node, self.services.statements)
         self.services.virtual.register(self.contention.table())
         self.upgrades = Upgrades(self.services, time.monotonic_us, lambda: node.store.leads_first_range())

@@ -22,17 +22,17 @@ import msgspec
 
 from txndb.cluster.placement.store_pool import AWAY_US
 from txndb.cluster.role import NodeRole
+from txndb.cluster.wire.member_calls import Call
 from txndb.cluster.wire.messages import Notified, NotifyAgain
 from txndb.primitives.ids import NodeId
 from txndb.sql.session.notifications import Notification, Notifications
-from txndb.txn.gather import gather
 
 RETAINED_MAX: Final = 10_000
 RETAINED_BYTES: Final = 16 * 1024 * 1024
 MESSAGE_TEXTS: Final = 100
 """The most notifications in one message, which may then take 800 KB."""
 END_TIMEOUT_US: Final = 500_000
-_END: Final = "end of notifications"
+_END: Final = Call("end of notifications", tuple[NodeId, int, int], bool, END_TIMEOUT_US)
 
 
 class Notifier:
@@ -58,7 +58,7 @@ class Notifier:
         self._silent: list[NodeId] = []
         self._listed: list[NodeId] = []
         """The other members at the last call of `note_failures`."""
-        node.member_calls.answer(_END, tuple[NodeId, int, int], self._on_end)
+        node.member_calls.answer(_END, self._on_end)
 
     def _send(self, database_id: int, notifications: list[Notification]) -> None:
         for start in range(0, len(notifications), MESSAGE_TEXTS):
@@ -124,11 +124,9 @@ class Notifier:
         if self._notifications.is_sending:
             return
         end = (node.node, node.incarnation, self._last_number)
-        await gather(
-            [node.member_calls.ask(peer, _END, end, bool, END_TIMEOUT_US) for peer in node.live_peers]
-        )
+        await node.member_calls.ask_all(_END, end, node.live_peers)
 
-    async def _on_end(self, end: tuple[NodeId, int, int]) -> bool:
+    def _on_end(self, end: tuple[NodeId, int, int]) -> bool:
         sender, incarnation, last_number = end
         is_complete = not last_number or self._delivered.get(sender) == (incarnation, last_number)
         if is_complete:

@@ -12,13 +12,14 @@ from typing import Final
 import msgspec
 
 from txndb.cluster.role import NodeRole
+from txndb.cluster.wire.member_calls import Call
 from txndb.cluster.wire.messages import SequenceRequest, SequenceResponse
 from txndb.primitives.ids import NodeId
 from txndb.sql.executor.sequences.cache import BlockQuestion, BlockUse, Draw, Drawn, SequenceCache
 from txndb.sql.executor.sequences.source import SequenceSource
 
-SUBJECT: Final = "sequence blocks"
-DRAW_TIMEOUT_S: Final = 1.0
+BLOCKS: Final = Call("sequence blocks", BlockQuestion, list[BlockUse | None])
+DRAW_TIMEOUT_US: Final = 1_000_000
 """A source that has not answered after this long loses its role."""
 RESIGN_S: Final = 1.0
 """The longest that giving up the roles may delay a stop. The remaining ones are taken over as after a crash."""
@@ -31,10 +32,7 @@ class SequencePeers:
         self._node = node
         self._cache = cache
         self._source = SequenceSource(cache)
-        self._requests_sent = 0
-        self._waiting: dict[tuple[int, int], tuple[int, asyncio.Future[Drawn | None]]] = {}
-        """The node that was asked and its future answer, by request id."""
-        node.member_calls.answer(SUBJECT, BlockQuestion, cache.answer)
+        node.member_calls.answer(BLOCKS, cache.answer)
 
     def members(self) -> list[int]:
         """The ids of all nodes of the cluster."""
@@ -44,7 +42,7 @@ class SequencePeers:
         """Return a node's answer, or None. A node that is not connected is not asked."""
         if node not in self._node.live_peers:
             return None
-        return await self._node.member_calls.ask(NodeId(node), SUBJECT, question, list[BlockUse | None])
+        return await self._node.member_calls.ask(NodeId(node), BLOCKS, question)
 
     def on_time(self) -> None:
         """Renew the leases of blocks, and move sources to their callers. Called about once a second."""
@@ -57,33 +55,13 @@ class SequencePeers:
         """Return a source's answer, or None."""
         if node not in self._node.live_peers:
             return None
-        loop = asyncio.get_running_loop()
-        self._requests_sent += 1
-        request_id = self._node.incarnation, self._requests_sent
-        answer: asyncio.Future[Drawn | None] = loop.create_future()
-        self._waiting[request_id] = node, answer
-        self._node.send(NodeId(node), SequenceRequest(request_id, msgspec.msgpack.encode(draw)))
-        timer = loop.call_later(DRAW_TIMEOUT_S, self._settle, request_id, None)
-        try:
-            return await answer
-        finally:
-            timer.cancel()
-            del self._waiting[request_id]
-
-    def on_response(self, item: SequenceResponse) -> None:
-        if item.step:
-            values = range(item.first, item.first + item.count * item.step, item.step)
-            self._settle(item.request_id, Drawn(values, item.source))
-
-    def on_peer_down(self, peer: NodeId) -> None:
-        for request_id, (node, _) in self._waiting.items():
-            if node == peer:
-                self._settle(request_id, None)
-
-    def _settle(self, request_id: tuple[int, int], drawn: Drawn | None) -> None:
-        _, answer = self._waiting.get(request_id, (0, None))
-        if answer is not None and not answer.done():
-            answer.set_result(drawn)
+        with self._node.pending_requests.open(NodeId(node), SequenceResponse) as request:
+            request_id = self._node.incarnation, request.id
+            self._node.send(request.peer, SequenceRequest(request_id, msgspec.msgpack.encode(draw)))
+            reply = await request.wait(DRAW_TIMEOUT_US)
+        if reply is None or not reply.step:
+            return None
+        return Drawn(range(reply.first, reply.first + reply.count * reply.step, reply.step), reply.source)
 
     # --- being a source
 

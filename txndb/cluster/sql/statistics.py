@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeVar
+from typing import Final
 
 from txndb.cluster.members.failure_detector import FailureDetector
 from txndb.cluster.role import NodeRole
+from txndb.cluster.wire.member_calls import NOTHING, Call
 from txndb.primitives.ids import NodeId
 from txndb.sql.catalog.activity import StatementFilter, StatementReport
 from txndb.sql.session.configuration.settings import Settings
 from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.statistics.refresh import Refresher
-from txndb.txn.gather import gather
 
-T = TypeVar("T")
-_STORED: Final = "statistics stored"
-_STATEMENTS: Final = "statements"
-_RESET: Final = "reset statements"
+_STORED: Final = Call("statistics stored", NOTHING, bool)
+_STATEMENTS: Final = Call("statements", NOTHING, StatementReport)
+_RESET: Final = Call("reset statements", StatementFilter, bool)
 
 
 class StatisticsPeers:
@@ -44,9 +43,9 @@ class StatisticsPeers:
         self._peers: list[NodeId] = []
         services.statistics.on_stored = self._announce
         services.statements.peers = self
-        node.member_calls.answer(_STORED, bool, self._on_stored)
-        node.member_calls.answer(_STATEMENTS, bool, self._on_statements)
-        node.member_calls.answer(_RESET, StatementFilter, self._on_reset)
+        node.member_calls.answer(_STORED, self._on_stored)
+        node.member_calls.answer(_STATEMENTS, lambda _: services.statements.report())
+        node.member_calls.answer(_RESET, self._on_reset)
 
     def on_time(self) -> None:
         """Retry pending notifications, and run the refresher. Called about once a second."""
@@ -74,37 +73,25 @@ class StatisticsPeers:
 
     async def _notify(self, peers: list[NodeId]) -> None:
         self._unnotified = {peer: None for peer in self._unnotified if peer not in peers}
-        answers = await gather(
-            [self._node.member_calls.ask(peer, _STORED, question=True, answer=bool) for peer in peers]
-        )
-        self._unnotified.update(
-            (peer, None) for peer, acknowledged in zip(peers, answers, strict=True) if not acknowledged
-        )
+        answers = await self._node.member_calls.ask_all(_STORED, None, peers)
+        self._unnotified.update((peer, None) for peer in peers if peer not in answers)
         self._is_notifying = False
 
-    async def _on_stored(self, _: bool) -> bool:
+    def _on_stored(self, _: None) -> bool:
         self.refresher.is_behind = True
         self.refresher.on_time()
         return True
 
-    async def _ask_all(self, subject: str, question: bool | StatementFilter, answer: type[T]) -> list[T]:
-        node = self._node
-        answers = await gather(
-            [node.member_calls.ask(peer, subject, question, answer) for peer in node.live_peers]
-        )
-        return [reply for reply in answers if reply is not None]
-
     async def reports(self) -> list[StatementReport]:
         """Return the statement statistics of the other nodes that answer."""
-        return await self._ask_all(_STATEMENTS, question=True, answer=StatementReport)
-
-    async def _on_statements(self, _: bool) -> StatementReport:
-        return self._services.statements.report()
+        return list(
+            (await self._node.member_calls.ask_all(_STATEMENTS, None, self._node.live_peers)).values()
+        )
 
     async def reset(self, chosen: StatementFilter) -> None:
         """Discard statement statistics on the other nodes that answer."""
-        await self._ask_all(_RESET, question=chosen, answer=bool)
+        await self._node.member_calls.ask_all(_RESET, chosen, self._node.live_peers)
 
-    async def _on_reset(self, chosen: StatementFilter) -> bool:
+    def _on_reset(self, chosen: StatementFilter) -> bool:
         self._services.statements.reset_here(chosen)
         return True

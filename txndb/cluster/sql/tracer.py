@@ -4,24 +4,18 @@ from __future__ import annotations
 
 from typing import Final
 
-import msgspec
-
 from txndb.cluster.replicas.recorder import Recorder
 from txndb.cluster.role import NodeRole
-from txndb.exceptions import TxndbError, UnavailableError, log_if_internal
-from txndb.primitives.ids import NodeId
-from txndb.txn.gather import gather
+from txndb.cluster.wire.member_calls import Call
 from txndb.txn.tracing import Span
 
-METHOD: Final = "trace"
-CALL_TIMEOUT_US: Final = 2_000_000
 SPANS_MAX: Final = 5_000
 """A node stops recording after this many spans."""
 TRACE_TTL_US: Final = 600_000_000
 """A trace is discarded after this time, in case its gateway does not come back."""
 
-TraceRequest = tuple[bytes, int, bool]
-"""The cluster id, the statement, and whether recording starts or stops."""
+_TRACE: Final = Call("trace", tuple[bytes, int, bool], list[Span], is_bare=True)
+"""The question is the cluster id, the statement, and whether recording starts or stops."""
 
 
 class Tracer:
@@ -31,32 +25,19 @@ class Tracer:
         self._node = node
         self._traced: dict[int, tuple[Recorder, int]] = {}
         """For each statement: its recorder, and the time when it began."""
+        node.member_calls.answer(_TRACE, self._on_request)
 
     async def record(self, statement: int, *, on: bool) -> list[Span]:
         node = self._node
-        question = msgspec.msgpack.encode((node.identity.cluster_id, statement, on))
-
-        async def ask(peer: NodeId) -> list[Span]:
-            try:
-                response = await node.call_member(peer, METHOD, question, CALL_TIMEOUT_US)
-                return msgspec.msgpack.decode(response, type=list[Span])
-            except (TxndbError, msgspec.DecodeError) as error:
-                log_if_internal(error)
-                return []
-
-        parts = await gather(
-            [ask(member.node) for member in node.all_members() if member.node in node.live_peers]
+        parts = await node.member_calls.ask_all(
+            _TRACE, (node.identity.cluster_id, statement, on), node.live_peers
         )
-        return [span for part in (self._record_locally(statement, on=on), *parts) for span in part]
+        return [span for part in (self._record_locally(statement, on=on), *parts.values()) for span in part]
 
-    def on_call(self, payload: bytes) -> bytes:
-        cluster_id, statement, on = msgspec.msgpack.decode(payload, type=TraceRequest)
-        if cluster_id != self._node.identity.cluster_id:
-            raise UnavailableError(
-                f"expected cluster {cluster_id.hex()} at this address, "
-                f"found cluster {self._node.identity.cluster_id.hex()}"
-            )
-        return msgspec.msgpack.encode(self._record_locally(statement, on=on))
+    def _on_request(self, request: tuple[bytes, int, bool]) -> list[Span]:
+        cluster_id, statement, on = request
+        self._node.member_calls.check_recipient(cluster_id, self._node.node)
+        return self._record_locally(statement, on=on)
 
     def _record_locally(self, statement: int, *, on: bool) -> list[Span]:
         store = self._node.store

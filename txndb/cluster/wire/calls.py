@@ -87,6 +87,11 @@ class Calls:
     def next_number(self) -> int:
         return self._last_number + 1
 
+    def take_number(self) -> int:
+        """Return a number that no other request of this node has had."""
+        self._last_number += 1
+        return self._last_number
+
     # -- sending -------------------------------------------------------------------------------------------
 
     def send(self, to: NodeId, item: Item) -> None:

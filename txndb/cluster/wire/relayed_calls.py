@@ -12,11 +12,11 @@ from typing import Annotated, Final
 import msgspec
 
 from txndb.cluster.wire.envelopes import Chain
+from txndb.cluster.wire.member_calls import RAW, Call
 from txndb.cluster.wire.routes import RoutedNode, Routes
 from txndb.exceptions import ProtocolError, UnavailableError
 from txndb.primitives.ids import NodeId
 
-METHOD: Final = "relay"
 SNAPSHOT_PREFIX: Final = b"relay:"
 """Marks the header of a snapshot for another member. An ordinary header starts with the protocol version."""
 
@@ -31,6 +31,9 @@ class _Forward(msgspec.Struct, frozen=True, array_like=True):
     timeout_us: Annotated[int, msgspec.Meta(ge=0)] = 0
 
 
+RELAY: Final = Call("relay", _Forward, RAW, is_bare=True)
+
+
 class RelayedCalls:
     """Makes one node's calls to members, and relays those of others."""
 
@@ -42,22 +45,23 @@ class RelayedCalls:
         """Make a unary call to a member. Raises the callee's `TxndbError`, or `UnavailableError`."""
         self._routes.expect(to)
         hop = self._routes.relays.get(to, to)
-        if hop != to:
-            payload = msgspec.msgpack.encode(_Forward(self._node.cluster_id, to, payload, method, timeout_us))
-            method = METHOD
-        return await self._node.env.transport.call(self._address_of(hop), method, payload, timeout_us)
+        call = self._node.env.transport.call
+        if hop == to:
+            return await call(self._address_of(to), method, payload, timeout_us)
+        forward = _Forward(self._node.cluster_id, to, payload, method, timeout_us)
+        return await RELAY.send(call, self._address_of(hop), forward, timeout_us)
 
     async def send_snapshot(self, to: NodeId, header: bytes, chunks: AsyncIterator[bytes]) -> bytes:
         """Stream a snapshot to a member, and return its answer. Raises `UnavailableError`."""
         hop = self._routes.relays.get(to, to)
         if hop != to:
-            forward = msgspec.msgpack.encode(_Forward(self._node.cluster_id, to, header))
+            forward = RELAY.question.encode(_Forward(self._node.cluster_id, to, header))
             header = SNAPSHOT_PREFIX + Chain().seal(forward)
         return await self._node.env.transport.send_snapshot(hop, header, chunks)
 
-    async def on_call(self, payload: bytes) -> bytes:
+    async def on_call(self, forward: _Forward) -> bytes:
         """Relay a call."""
-        forward = self._accept(payload)
+        self._check(forward)
         address = self._address_of(forward.to)
         return await self._node.env.transport.call(
             address, forward.method, forward.payload, forward.timeout_us
@@ -65,21 +69,20 @@ class RelayedCalls:
 
     async def on_snapshot(self, header: bytes, chunks: AsyncIterator[bytes]) -> bytes:
         """Relay a snapshot whose header starts with `SNAPSHOT_PREFIX`."""
-        forward = self._accept(Chain().open(header.removeprefix(SNAPSHOT_PREFIX)))
-        return await self._node.env.transport.send_snapshot(forward.to, forward.payload, chunks)
-
-    def _accept(self, encoded: bytes) -> _Forward:
         try:
-            forward = msgspec.msgpack.decode(encoded, type=_Forward)
+            forward = RELAY.question.decode(Chain().open(header.removeprefix(SNAPSHOT_PREFIX)))
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise ProtocolError(f"invalid request to relay: {error}") from error
-        if forward.method == METHOD or forward.payload.startswith(SNAPSHOT_PREFIX):
+        self._check(forward)
+        return await self._node.env.transport.send_snapshot(forward.to, forward.payload, chunks)
+
+    def _check(self, forward: _Forward) -> None:
+        if forward.method == RELAY.subject or forward.payload.startswith(SNAPSHOT_PREFIX):
             raise ProtocolError("a request is relayed only once")
         if forward.cluster_id != self._node.cluster_id or not self._routes.is_connected(forward.to):
             raise UnavailableError(
                 f"node {self._node.node} cannot relay to node {forward.to}: it is not connected"
             )
-        return forward
 
     def _address_of(self, peer: NodeId) -> str:
         member = self._node.other_members().get(peer)
