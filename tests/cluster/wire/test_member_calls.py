@@ -28,7 +28,7 @@ def test_question_to_all_includes_the_caller_and_keeps_false_answers():
 
 def test_member_that_is_known_to_be_unresponsive_causes_no_delay():
     world, calls = answering_world()
-    world.hosts[2].pause(60)
+    world.hosts[2].incarnation.pause()
     assert world.run(calls.ask_all(TIMES_ID, 1)) == {1: 1, 2: 2}
     world.wait(5)
     began_s = world.loop.time()
