@@ -105,6 +105,21 @@ def test_copy_of_a_data_directory_does_not_continue_the_backups_of_the_original(
         conn.execute(f"BACKUP INTO LATEST IN '{location}'")
 
 
+def test_copy_of_a_data_directory_does_not_continue_a_backup_of_the_past(tmp_path):
+    location = tmp_path / "backups"
+    with txndb.connect(tmp_path / "original", autocommit=True) as conn:
+        conn.execute("CREATE TABLE t (k int)")
+    shutil.copytree(tmp_path / "original", tmp_path / "copy")
+    with txndb.connect(tmp_path / "original", autocommit=True) as conn:
+        conn.execute("INSERT INTO t VALUES (1)")
+        ((time,),) = rows(conn, "SELECT clock_timestamp()::text")
+        conn.execute(f"BACKUP INTO '{location}' AS OF SYSTEM TIME '{time}'")
+    with txndb.connect(tmp_path / "copy", autocommit=True) as conn:
+        assert code(conn, f"BACKUP INTO LATEST IN '{location}'") == "72000"
+    with txndb.connect(tmp_path / "original", autocommit=True) as conn:
+        assert rows(conn, f"BACKUP INTO LATEST IN '{location}'")[0][1] == "incremental"
+
+
 @pytest.fixture
 def long_chain():
     """Return a cluster, and the names of its backups."""

@@ -125,7 +125,8 @@ class History(msgspec.Struct, frozen=True):
     recovered_us: int = 0
     """The time of the latest forced recovery, if there was one."""
     mark: bytes = b""
-    """The random mark that the cluster held at the backup's timestamp, if any."""
+    """The random mark that the cluster held at `marked_ts`, if any."""
+    marked_ts: int = 0
 
 
 class ChainSummary(msgspec.Struct, frozen=True):

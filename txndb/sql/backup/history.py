@@ -4,8 +4,8 @@ An incremental backup has only the changes since its base. If the base holds com
 restore a state that never existed. A cluster loses commits in two ways, and each has a row that shows it:
 
 - A forced recovery stores its time, before the recovered ranges give their versions to any backup.
-- Data directories go back to copies of themselves, or such copies run as a second cluster. So each backup first stores
-  a random mark, which a copy from before that moment does not have.
+- Data directories go back to copies of themselves, or such copies run as a second cluster. So each backup stores a
+  random mark after its own timestamp. A copy that has the mark has all that the backup shows.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ async def record_recovery(txn: Txn, now_us: int) -> None:
     txn.put(_RECOVERY_KEY, max(now_us, _time_in(row) + 1).to_bytes(8, "big"))
 
 
-async def store_mark(kv: KV, mark: bytes) -> None:
+async def _store_mark(kv: KV, mark: bytes) -> None:
     """Store a new mark. With a full disk, the backup makes do with the previous one."""
 
     async def write(txn: Txn) -> None:
@@ -55,9 +55,11 @@ async def _mark_at(kv: KV, at: int) -> bytes:
     return row or b""
 
 
-async def history_at(kv: KV, at: Timestamp) -> History:
-    """Return the history of a backup that begins now, and shows the state at `at`."""
-    return History(await _recovered_us(kv), await _mark_at(kv, at))
+async def mark_history(kv: KV, at: Timestamp, mark: bytes) -> History:
+    """Store a mark, and return the history of a backup that begins now and shows the state at `at`."""
+    await _store_mark(kv, mark)
+    marked_ts = max(at, kv.snapshot().fix())
+    return History(await _recovered_us(kv), await _mark_at(kv, marked_ts), marked_ts)
 
 
 async def was_recovered_since(kv: KV, backup: Manifest) -> bool:
@@ -70,6 +72,6 @@ async def why_not_continued(kv: KV, base: Manifest) -> str:
     if await was_recovered_since(kv, base):
         return "a forced recovery has happened since"
     with suppress(SnapshotTooOldError):  # The changes since then cannot be copied either.
-        if base.history.mark and await _mark_at(kv, base.at) != base.history.mark:
+        if base.history.mark and await _mark_at(kv, base.history.marked_ts) != base.history.mark:
             return "the data directories were replaced by older copies, or a copy of them took that backup"
     return ""

@@ -23,7 +23,7 @@ from txndb.releases.versions import Since
 from txndb.sql.backup.archive import STARTED, Archive, BackupWriter, Manifest, name_prefix
 from txndb.sql.backup.backup import BackupCheckpoint, BackupCopy, copied_tables
 from txndb.sql.backup.chains import Chain, require_bases, usable_chain
-from txndb.sql.backup.history import history_at, store_mark, was_recovered_since, why_not_continued
+from txndb.sql.backup.history import mark_history, was_recovered_since, why_not_continued
 from txndb.sql.backup.memory import BackupMemory
 from txndb.sql.backup.protected_timestamps import (
     ProtectedTimestamp,
@@ -177,9 +177,8 @@ async def _make_plan(
     chain = previous if isinstance(previous, Chain) else None
     base = chain.last if chain else None
     last = previous.last if isinstance(previous, Chain) else previous
-    await store_mark(kv, services.random_bytes(_MARK_BYTES))
     at, catalog = await (_present(services, base) if read_ts is None else _past(services, read_ts, last))
-    history = await history_at(kv, at)
+    history = await mark_history(kv, at, services.random_bytes(_MARK_BYTES))
     if base is not None:  # A recovery since the base was chosen must fail this backup.
         history = replace(history, recovered_us=base.history.recovered_us)
     earlier_target = base.target if base else None
