@@ -12,7 +12,7 @@ SCHEMA = (
 )
 
 
-def restart(statement, *meanwhile, node=1):
+def restart(statement, *meanwhile, node=1, before=()):
     """Run a statement that writes row 1 of `log`, and abort it once with an older transaction that runs `meanwhile`."""
     world = leased()
     world.at(1, *SCHEMA, "SELECT nextval('numbers')")
@@ -20,7 +20,10 @@ def restart(statement, *meanwhile, node=1):
     world.execute(older, "SET deadlock_timeout = '1ms'", "BEGIN", "UPDATE t SET v = 0")
     retries = world.node(node).sql.services.statements
     retry_count = retries.retry_count
-    running = world.start(world.connect(node).execute(statement))
+    session = world.connect(node)
+    for earlier in before:
+        world.execute(session, earlier)
+    running = world.start(session.execute(statement))
     world.wait(0.5)
     world.execute(older, "SELECT FROM log FOR UPDATE", *meanwhile, "COMMIT")
     world.finish(running)
@@ -84,3 +87,38 @@ def test_table_from_a_delete_gets_the_row_that_it_has_waited_for(level):
     world.execute(writer, "COMMIT")
     world.finish(moving)
     assert world.execute(mover, "COMMIT", "SELECT v, (SELECT count(*) FROM t) FROM moved") == [(11, 0)]
+
+
+def test_id_that_a_trigger_draws_for_a_locked_row_is_drawn_anew_after_a_later_one():
+    world = leased()
+    world.at(
+        1,
+        *SCHEMA,
+        "CREATE FUNCTION stamp() RETURNS trigger LANGUAGE plpgsql "
+        "AS $$ BEGIN NEW.id := nextval('numbers'); RETURN NEW; END $$",
+        "CREATE TRIGGER stamp BEFORE UPDATE ON log FOR EACH ROW EXECUTE FUNCTION stamp()",
+        "INSERT INTO log (k) VALUES (1)",
+    )
+    older = world.connect(1)
+    world.execute(older, "SET deadlock_timeout = '1ms'", "BEGIN", "UPDATE t SET v = 0")
+    upsert = "INSERT INTO log VALUES (0, 1) ON CONFLICT (k) DO UPDATE SET k = 1 RETURNING id"
+    running = world.start(world.connect(1).execute(upsert))
+    world.wait(0.5)
+    assert world.execute(older, "UPDATE log SET k = 1 RETURNING id") == [(3,)]
+    world.execute(older, "COMMIT")
+    assert world.finish(running).rows == [(4,)]
+
+
+def test_value_that_an_after_trigger_draws_is_drawn_anew_after_a_later_one():
+    trigger = (
+        "CREATE FUNCTION draw() RETURNS trigger LANGUAGE plpgsql "
+        "AS $$ DECLARE id bigint := nextval('numbers'); BEGIN RETURN NULL; END $$",
+        "CREATE TRIGGER draw AFTER INSERT ON log FOR EACH ROW EXECUTE FUNCTION draw()",
+    )
+    assert restart("INSERT INTO log (k) VALUES (1)", "SELECT nextval('numbers')", before=trigger) == (2, 6)
+
+
+@pytest.mark.parametrize("current", ["currval('numbers')", "lastval()"])
+def test_second_run_finds_the_current_value_from_before_the_statement(current):
+    statement = f"INSERT INTO log VALUES ({current} * 100 + nextval('numbers'), 1)"
+    assert restart(statement, before=["SELECT nextval('numbers')"]) == (203, 4)

@@ -133,6 +133,7 @@ class SequenceAccess(Protocol):
     """A session's access to sequences. See `executor.sequences.functions.SequenceState`."""
 
     demand: SequenceDemand | None
+    draws_first: bool
 
     @property
     def ordered(self) -> object | None: ...
@@ -214,6 +215,7 @@ class _NoSequences:
     """A `SequenceAccess` whose methods all raise, for contexts that bind stored definitions without a session."""
 
     demand: SequenceDemand | None = None
+    draws_first = False
     ordered = None
 
     def next_rowid(self, floor: int = 0) -> int:

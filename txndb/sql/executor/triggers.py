@@ -33,7 +33,9 @@ FOREIGN_KEY_TRIGGER_NAME: Final = "RI_ConstraintTrigger"
 
 
 def _fire_after(firing: TriggerEvent, x: ExecContext) -> None:
-    info = session_of(x.env).info
+    session = session_of(x.env)
+    info = session.info
+    session.sequences.draws_first = False  # The statement has locked its rows by now (rule Y12).
     if firing.role_id != info.role_id:
         with info.backend.identity.acting_as(None, firing.role_id):
             routines_of(x.env).fire(firing)

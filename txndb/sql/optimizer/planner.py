@@ -452,4 +452,12 @@ def _conflict_clause(bound: BoundDml, layout: dict[int, int]) -> ConflictClause 
 def _draws_first(root: object, bind_context: BindContext) -> bool:
     if not isinstance(root, InsertPlan) or bind_context.shares_snapshot or bind_context.scanned_tables:
         return False
-    return root.conflict is None or not has_side_effects([value for _, value in root.conflict.assignments])
+    conflict = root.conflict
+    if conflict is None or not conflict.update:
+        return True
+    # These run after the existing row has been locked. A partition may have triggers of its own.
+    later = [*(value for _, value in conflict.assignments), conflict.condition, *(root.returning or ())]
+    has_triggers = any("UPDATE" in trigger.events for trigger in root.table.triggers)
+    return not (
+        has_triggers or root.inheritance or has_side_effects([one for one in later if one is not None])
+    )

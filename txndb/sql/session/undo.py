@@ -29,6 +29,7 @@ class StatementMark:
     __slots__ = (
         "_advisory_counts",
         "_context",
+        "_current_values",
         "_drawn_count",
         "_moment",
         "notice_position",
@@ -48,6 +49,7 @@ class StatementMark:
             drawn_count = context.sequences.record()
             self.owns_recording = drawn_count is None
             self._drawn_count = drawn_count or 0
+            self._current_values = context.sequences.save_current()
             if shortcut_plan is not None and self.owns_recording:
                 context.sequences.draws_first = shortcut_plan.draws_first
 
@@ -56,6 +58,7 @@ class StatementMark:
         self._context.notices.truncate(self.notice_position)
         if self._drawn_count is not None:
             self._context.sequences.rewind(self._drawn_count)
+            self._context.sequences.restore_current(self._current_values)
 
     async def undo(self) -> None:
         """Drop the statement's notices, and release the session-level advisory locks that it has taken.

@@ -36,6 +36,9 @@ class DrawNeededError(CannotWaitError):
 
 _DROPPED_KEPT: Final = 32
 
+CurrentValues = tuple[dict[int, int], int | None]
+"""What currval() and lastval() return: the values by the ids of their sequences, and the id of the last one."""
+
 
 class SequenceState:
     """A session's access to sequences, and the values that its currval() and lastval() return."""
@@ -45,6 +48,8 @@ class SequenceState:
         self.leases = leases
         self._info = info
         self.current: dict[int, int] = {}
+        self._is_current_saved = False
+        """Whether a statement's mark refers to `current`, which must then be copied before it is changed."""
         self._kept_count = 0
         """The size of `current` after dropped sequences were last removed from it."""
         self.ordered: OrderedSequences | None = None
@@ -78,6 +83,20 @@ class SequenceState:
         """Offer the values from `position` on to the next calls again."""
         if self._kept is not None:
             self._kept.rewind(position)
+
+    def save_current(self) -> CurrentValues:
+        self._is_current_saved = True
+        return self.current, self.last
+
+    def restore_current(self, saved: CurrentValues) -> None:
+        self.current, self.last = saved
+        self._is_current_saved = True
+
+    def set_current(self, sequence_id: int, value: int) -> None:
+        if self._is_current_saved:
+            self.current = self.current.copy()
+            self._is_current_saved = False
+        self.current[sequence_id] = value
 
     def record_ahead(self, storage_id: int, values: range) -> None:
         """Keep values that were drawn for a statement before it has begun."""
@@ -126,7 +145,7 @@ class SequenceState:
                 self._keep(sequence.storage_id, value)
         if self.demand is not None and sequence.id in self.demand.counts:
             self.demand.counts[sequence.id] -= 1
-        self.current[sequence.id] = value
+        self.set_current(sequence.id, value)
         self.last = sequence.id
         return value
 
@@ -191,7 +210,7 @@ class SequenceState:
 
     def reset(self) -> None:
         """Forget the session's sequence values, for DISCARD SEQUENCES."""
-        self.current.clear()
+        self.current = {}
         self.last = None
 
 
@@ -293,7 +312,7 @@ def _setval_called(context: CatalogContext, oid: int, value: int, called: bool) 
     state = _state(context)
     wait(state.set(sequence, (value, called)))
     if called:
-        state.current[sequence.id] = value
+        state.set_current(sequence.id, value)
     return value
 
 
