@@ -34,6 +34,7 @@ def load(table, options, text):
         ("two", HEADER, "left,right\n1,x\n,\n", [("1", "x"), (None, None)]),
         ("two", HEADER, "\n1,x\n", [("1", "x")]),
         ("two", HEADER, "a,b\nb,a\na,b\n", [("a", "b"), ("b", "a")]),
+        ("two", HEADER, "left,right\n1,x\na,b\n", [("1", "x"), ("a", "b")]),
         ("two", "", "b\ta\n", [("b", "a")]),
         ("one", HEADER, "title\na\n\n", [("a",), (None,)]),
         ("two (b)", CSV, "\n", [(None, None)]),
@@ -50,6 +51,7 @@ def test_file_loads(table, options, text, rows):
         ("two (b, a)", "(HEADER)", "a\tb\n1\tx\n", "column list (a, b)", 1),
         ("two", MATCH, "\nb,a\n1,x\n", "column list (b, a)", 2),
         ("two", HEADER, "Sales,\n,\na,b\n1,x\n", "column names are in line 3", 1),
+        ("two", HEADER, "Sales,May\nb,a\n1,x\n", "column names are in line 2", 1),
         ("three", MATCH, "Sales\n\nid,a,c\n1,x,y\n", "Remove the title", 1),
         ("three", HEADER, "Sales in May\nNo.,Item,Code\n1,x,y\n", "looks like a title", 2),
         ("three", CSV, "Sales\nid,a,c\n1,x,y\n", "above the header, and use the option HEADER", 1),
@@ -83,6 +85,7 @@ def test_lines_are_counted_across_batches():
     ("options", "text", "warning"),
     [
         (HEADER, "Last name,Given name\nx,y\n", 'field 1 has the header "last_name"'),
+        (HEADER, "Old,New\nfirst_name,last_name\n", "column names are in line 2"),
         (CSV, "first_name,last_name\n", "read as a row"),
         (CSV, f"{MARK}x,y\n", "byte order mark"),
     ],

@@ -87,6 +87,8 @@ class OpeningReader:
             return Opening(header, doubt=self._doubt_about_header(header, examined[1:]))
         if names_at and not (self._layout.csv and not any(examined[:names_at])):
             doubt = self._title_above(examined, names_at)
+            if self._is_full(header) and self._named_columns(examined[names_at]) == self._columns:
+                return Opening(header, doubt=doubt)  # The first line may be the header, and the other a row.
             error = sql_error(SqlState.BAD_COPY_FILE_FORMAT, doubt.message, hint=doubt.advice)
             return Opening(header, error=error)
         header = examined[names_at]
@@ -102,6 +104,11 @@ class OpeningReader:
         with ignoring_expected_errors():  # A malformed record names nothing.
             return [field or "" for field in field_splitter(layout).names(record)]
         return []
+
+    def _is_full(self, record: str) -> bool:
+        """Return whether a record has a value for each column, unlike most titles."""
+        fields = self._fields(record)
+        return len(fields) == len(self._columns) and all(fields)
 
     def _named_columns(self, record: str) -> list[str]:
         """Return the column that each field names, or "" for a field that names none."""
