@@ -160,3 +160,42 @@ def test_names_are_found_and_printed_as_in_postgres(postgres_records, seed):
 
     differences = run_async(run())
     assert all(line.startswith(("SET", "RESET")) for line in differences), "\n".join(differences)
+
+
+HIDING = (
+    "CREATE SCHEMA mine",
+    *(f"CREATE TABLE mine.{name} (k int)" for name in ("record", "refcursor", "text")),
+    "CREATE FUNCTION mine.is_normalized(text, text) RETURNS bool RETURN false",
+    "CREATE FUNCTION mine.pg_collation_for(text) RETURNS text RETURN 'mine'",
+    "CREATE FUNCTION mine.step(bigint, record) RETURNS bigint LANGUAGE plpgsql AS 'BEGIN RETURN 99; END'",
+    "CREATE AGGREGATE mine.count(record) (sfunc = mine.step, stype = bigint)",
+    "CREATE VIEW ranked AS SELECT rank(2) WITHIN GROUP (ORDER BY k) FROM generate_series(1, 3) k",
+    """CREATE FUNCTION implied_types() RETURNS varchar LANGUAGE plpgsql AS $$
+    DECLARE
+        divisors CURSOR FOR SELECT 0 AS value;
+    BEGIN
+        FOR divisor IN divisors LOOP
+            CASE divisor.value WHEN 0 THEN RETURN 1 / divisor.value; END CASE;
+        END LOOP;
+    EXCEPTION WHEN division_by_zero THEN
+        RETURN sqlstate;
+    END $$""",
+    "SET search_path = mine, pg_catalog, public",
+)
+
+
+def test_nothing_hides_the_functions_and_types_that_syntax_implies():
+    async def run():
+        session = await Database().session()
+        for sql in HIDING:
+            assert not (await outcome(session, sql)).error, sql
+        queries = (
+            "SELECT 'a' IS NORMALIZED",
+            "SELECT COLLATION FOR ('a'::pg_catalog.text)",
+            "TABLE ranked",
+            "SELECT implied_types()",
+        )
+        results = [await outcome(session, sql) for sql in queries]
+        return [result.error or result.rows[0][0] for result in results]
+
+    assert run_async(run()) == ["t", '"default"', "2", "22012"]

@@ -27,7 +27,9 @@ def as_counts(call: ast.FunctionCall) -> ast.Expr:
 
     def count(condition: ast.Expr) -> ast.Expr:
         condition = condition if call.filter is None else ast.BoolOp("AND", (call.filter, condition))
-        return ast.FunctionCall(("count",), (keys,), name == "dense_rank", filter=condition, pos=call.pos)
+        return ast.FunctionCall(
+            ("count",), (keys,), name == "dense_rank", filter=condition, oid=ast.BUILT_IN, pos=call.pos
+        )
 
     before = count(_comes_before(call.within, call.args, or_ties=name == "cume_dist"))
     rank = ast.Binary("+", before, _ONE)

@@ -47,7 +47,7 @@ def function_call(
 
 
 def collation_for(ctx: ParseContext, pos: int, value: ast.Expr) -> ast.FunctionCall:
-    return ast.FunctionCall(("pg_collation_for",), (value,), pos=pos)
+    return ast.FunctionCall(("pg_collation_for",), (value,), oid=ast.BUILT_IN, pos=pos)
 
 
 def window_name(ctx: ParseContext, pos: int, name: Token) -> ast.WindowSpec:

@@ -102,7 +102,10 @@ def suffix_is(ctx: ParseContext, pos: int, negated: Token | None, test: Any) -> 
 def suffix_normalized(ctx: ParseContext, pos: int, negated: Token | None, form: str | None) -> Postfix:
     def apply(arg: ast.Expr) -> ast.Expr:
         call = ast.FunctionCall(
-            ("is_normalized",), (arg, ast.Literal("string", form or "NFC", pos=pos)), pos=pos
+            ("is_normalized",),
+            (arg, ast.Literal("string", form or "NFC", pos=pos)),
+            oid=ast.BUILT_IN,
+            pos=pos,
         )
         return ast.Not(call, pos=pos) if negated else call
 

@@ -12,7 +12,7 @@ from txndb.sql.parse.ast.routines import TypeOfColumn
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.plpgsql.reader import TokenStream, first_target
 
-_REFCURSOR: Final = ast.TypeName(("refcursor",))
+_REFCURSOR: Final = ast.TypeName(("pg_catalog", "refcursor"))
 
 
 def read_declarations(r: TokenStream, label: str) -> tuple[int, ...]:

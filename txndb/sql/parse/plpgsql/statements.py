@@ -21,7 +21,7 @@ from txndb.sql.parse.tokens import capped_integer
 
 _ENDS: Final = ("end", "else", "elsif", "elseif", "when", "exception")
 _OPERAND: Final = " case"
-_RECORD: Final = ast.TypeName(("record",))
+_RECORD: Final = ast.TypeName(("pg_catalog", "record"))
 
 
 class Returns(NamedTuple):
@@ -140,7 +140,7 @@ class _Statements:
             r.expect("begin")
             made = pl.Block(label, declared, self._steps(), line=line, title="statement block")
             if r.take("exception"):
-                text = ast.TypeName(("text",))
+                text = ast.TypeName(("pg_catalog", "text"))
                 made.sqlstate, _ = (
                     r.declare(pl.Variable(n, text, constant=True), label) for n in ("sqlstate", "sqlerrm")
                 )
