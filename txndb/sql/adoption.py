@@ -39,7 +39,6 @@ from txndb.sql.jobs.schedules import Schedule, decode_schedule
 from txndb.sql.session.notifications import NO_DATABASE, Notification
 from txndb.sql.session.session import Session
 from txndb.sql.session.shared.services import SqlServices
-from txndb.sql.startup import open_job_session, open_maintenance_session
 
 UNREACHABLE_US: Final = 3600 * 1_000_000
 """How long an abandoned backup or restore job waits for a node that can read its backup location. Any node may then
@@ -204,7 +203,7 @@ class JobAdopter:
 
     async def _adopt_subscription(self, record: JobRecord) -> None:
         services = self._services
-        session = await open_maintenance_session(
+        session = await services.startup.open_maintenance_session(
             services, f"job {record.id}", database_id=record.owner.database_id
         )
         session.backend_status.query = record.description
@@ -227,7 +226,10 @@ class JobAdopter:
         if claim is None:
             return
         services.statements.log(f"this node took over job {claim.id}, starting run {claim.run}")
-        session = await open_job_session(services, claim.id, record.owner)
+        owner = record.owner
+        session = await services.startup.open_maintenance_session(
+            services, f"job {claim.id}", owner.role_id, owner.database_id, owner.search_path
+        )
         session.backend_status.query = record.description
         try:
             await session.guard.run(bridged(_resume(session, claim, self._upgrade)))

@@ -41,7 +41,6 @@ from txndb.sql.jobs.records import id_key
 from txndb.sql.session.notifications import Notification
 from txndb.sql.session.session import Session
 from txndb.sql.session.shared.services import SqlServices
-from txndb.sql.startup import open_maintenance_session, open_session
 from txndb.txn.api import Txn
 from txndb.txn.run import run as run_transaction
 
@@ -53,7 +52,7 @@ _FORGOTTEN_PER_POLL: Final = 1000
 
 @asynccontextmanager
 async def _scheduler_session(services: SqlServices, database_id: int) -> AsyncIterator[Session]:
-    session = await open_maintenance_session(
+    session = await services.startup.open_maintenance_session(
         services, "pg_cron scheduler", database_id=database_id, search_path="pg_catalog"
     )
     try:
@@ -276,7 +275,9 @@ class CronScheduler:
 
     async def _execute(self, job: CronJob, process_id: int, fence: RunFence) -> Outcome:
         options = {"application_name": APPLICATION_NAME}
-        session = await open_session(self._services, job.username, job.database, options)
+        session = await self._services.startup.open_session(
+            self._services, job.username, job.database, options
+        )
         try:
             session.process_id = process_id
             cron_job.check_owner(job, session)

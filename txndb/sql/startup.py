@@ -22,7 +22,6 @@ from txndb.sql.commands import inspect
 from txndb.sql.commands.dispatch import UtilityStatements
 from txndb.sql.ddl.objects.database_versions import has_lexemes
 from txndb.sql.executor.routine_runtime import RoutineRuntime
-from txndb.sql.jobs.records import JobOwner
 from txndb.sql.routines.runtime import Routines
 from txndb.sql.session.api import Notice
 from txndb.sql.session.blocks.block import reading
@@ -116,17 +115,6 @@ async def _store_template1(services: SqlServices) -> None:
         await session.close()
 
 
-async def open_job_session(services: SqlServices, job_id: int, owner: JobOwner) -> Session:
-    """Open the session in which a node runs a job that it has taken over.
-
-    Privileges were checked when the job was created. So if the job's role has been dropped since, root is used, and if
-    its database has, any other database.
-    """
-    return await open_maintenance_session(
-        services, f"job {job_id}", owner.role_id, owner.database_id, owner.search_path
-    )
-
-
 async def _drop_temporary_schemas(session: Session, names: list[str]) -> None:
     try:
         for name in names:
@@ -156,7 +144,10 @@ async def sweep_removed_nodes(
 async def open_maintenance_session(
     services: SqlServices, name: str, role_id: int = ROOT_ROLE_ID, database_id: int = 0, search_path: str = ""
 ) -> Session:
-    """Open a session for the node's own work, to which no login restrictions and no timeouts of users apply."""
+    """Open a session for the node's own work, to which no login restrictions and no timeouts of users apply.
+
+    If the role has been dropped, root is used, and if the database has, any other database.
+    """
     with reading(services, None) as block:
         catalog = (await block.catalog_use.tracking_catalog()).tracking(None)
     role = catalog.by_id(role_id) or catalog.by_id(ROOT_ROLE_ID)

@@ -6,7 +6,7 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
 from functools import partial
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
 from txndb.encoding.locations import IndexLocation
@@ -51,6 +51,9 @@ from txndb.sql.subscriptions.conninfo import Conninfo
 from txndb.sql.types.text.match_time import Worker
 from txndb.txn.api import KV, ProgramCompiler
 from txndb.txn.tracing import Span
+
+if TYPE_CHECKING:
+    from txndb.sql.session.session import Session
 
 TRANSACTION_NUMBER_NODES: Final = 256
 """Two nodes give out different numbers unless their ids differ by a multiple of this."""
@@ -156,6 +159,22 @@ class Cache(Generic[Entry]):
         return len(self._entries)
 
 
+class SessionOpener(Protocol):
+    """Opens sessions for jobs. The module `txndb.sql.startup` does that, but it is in a layer above them."""
+
+    async def open_session(
+        self, services: SqlServices, user: str, database: str, options: dict[str, str]
+    ) -> Session: ...
+    async def open_maintenance_session(
+        self,
+        services: SqlServices,
+        name: str,
+        role_id: int = ...,
+        database_id: int = ...,
+        search_path: str = ...,
+    ) -> Session: ...
+
+
 class SqlServices:
     """The services of one node. `wall_us` is microseconds since the Unix epoch, and randomness is injected."""
 
@@ -208,7 +227,8 @@ class SqlServices:
         self.columnar = ColumnarCopies()
         self.feed: ChangeFeed
         self.old_formats: OldFormats
-        """The node sets these two before the first session."""
+        self.startup: SessionOpener
+        """The node sets these three before the first session."""
         self.settings = {
             "max_connections": str(kv.limits.connections),
             "max_wal_senders": str(kv.limits.connections),
