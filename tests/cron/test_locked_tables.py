@@ -7,7 +7,7 @@ import pytest
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.pg_cron import AS_ALICE, cluster_with_cron, next_outcome, rows_when_any
 from txndb.releases.versions import PREVIOUS_VERSION
-from txndb.sql import cron_scheduler
+from txndb.sql.job_types import cron_scheduler
 from txndb.sql.job_types.cron_job import RunStarter
 from txndb.sql.jobs.cron_backlog import Backlog
 

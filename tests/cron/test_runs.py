@@ -9,8 +9,8 @@ from txndb.sim.canaries.scenes import CRON
 from txndb.sim.machine.process import node_parts
 from txndb.sim.operators.cron_jobs import problems_in
 from txndb.sim.world import World
-from txndb.sql.cron_scheduler import RUNNING_MAX, CronScheduler
 from txndb.sql.job_types import cron_tables
+from txndb.sql.job_types.cron_scheduler import RUNNING_MAX, CronScheduler
 
 ENDLESS = """CREATE PROCEDURE endless() LANGUAGE plpgsql AS $$ BEGIN LOOP
     INSERT INTO log VALUES (pg_backend_pid()); COMMIT; PERFORM pg_sleep(0.5);

@@ -10,7 +10,7 @@ from txndb.console.background import BackgroundRead
 from txndb.console.markup import Html, progress_bar, state, table, tag
 from txndb.console.query import ROWS, Query
 from txndb.console.units import age, counted, duration, utc
-from txndb.sql.cron_scheduler import read_summaries
+from txndb.sql.job_types.cron_scheduler import read_summaries
 from txndb.sql.job_types.cron_tables import RECENT_RUNS, JobSummary
 from txndb.sql.jobs.records import FINISHED_KEPT_US, JobRecord, Status, read_jobs
 from txndb.sql.jobs.schedule_health import ScheduleHealth, ScheduleState

@@ -19,10 +19,9 @@ from typing import Any, Final
 
 from txndb.encoding.keys import prefix_end
 from txndb.exceptions import TxndbError, ignoring_expected_errors, log_if_internal
-from txndb.sql import cron_scheduler
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.store import CRON_INSTALLATIONS, SCHEDULES, id_in_key
-from txndb.sql.job_types import backup_job, concurrent_index, restore_job, scheduled_jobs
+from txndb.sql.job_types import backup_job, concurrent_index, cron_scheduler, restore_job, scheduled_jobs
 from txndb.sql.job_types.job_runner import LocationDetails, attending, run_claimed
 from txndb.sql.job_types.subscriptions import worker
 from txndb.sql.jobs.claims import Claim, ClaimLostError
