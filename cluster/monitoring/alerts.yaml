@@ -133,6 +133,11 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} runs its timers late; check its CPU quota, its load and whether it swaps"
+      - alert: TxndbDutyStalled
+        expr: txndb_duty_success_age_seconds > 3600
+        labels: { severity: warning }
+        annotations:
+          summary: "The duty {{ $labels.duty }} of {{ $labels.instance }} has not succeeded for an hour; see txndb_internal.duties"
       - alert: TxndbJobFailed
         expr: increase(txndb_jobs_failed_total[15m]) > 0
         labels: { severity: warning }

@@ -2,9 +2,9 @@
 
 import pytest
 
+from tests.support.cluster.duties import without_garbage_collection
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.cluster.placement_world import PlaceWorld
-from txndb.cluster.housekeeping.background import BackgroundTasks
 from txndb.cluster.sql import layer
 from txndb.encoding.keys import SEQUENCES, prefix_end
 from txndb.exceptions import SqlError
@@ -28,7 +28,7 @@ def row_count(world, span):
 
 
 def world_with_garbage(monkeypatch):
-    monkeypatch.setattr(BackgroundTasks, "_collect", lambda self: None)
+    without_garbage_collection(monkeypatch)
     world = LeaseWorld()
     world.execute(world.connect(1), *REQUEST * 20)
     assert backlog(world) == 60
@@ -165,7 +165,7 @@ def test_copy_of_a_dropped_reference_table_leaves_the_cache():
 
 
 def test_temporary_tables_of_a_removed_node_go_before_the_next_round_of_collection(monkeypatch):
-    monkeypatch.setattr(BackgroundTasks, "_collect", lambda self: None)
+    without_garbage_collection(monkeypatch)
     world = PlaceWorld(4)
     world.execute(world.connect(4), "CREATE TEMP TABLE basket ()")
     world.hosts[3].kill()

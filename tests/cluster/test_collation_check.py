@@ -20,7 +20,7 @@ def without_fingerprints():
     """Build indexes as releases before 0.10 did. They cannot be frozen, because their keys depend on the library."""
     with (
         mock.patch.object(key_versions, "local_fingerprint", return_value=""),
-        mock.patch.object(CollationMonitor, "on_time"),
+        mock.patch.object(CollationMonitor, "has_work", return_value=False),
         mock.patch.object(CollationMonitor, "before_session"),
     ):
         yield

@@ -189,7 +189,7 @@ def test_busy_node_pauses_between_automatic_analyses(world, monkeypatch, is_busy
     monkeypatch.setattr(service.StatisticsService, "analyze", analyze_for_a_second)
     monkeypatch.setattr(Scheduler, "foreground_us", lambda _: world.loop.now_us * is_busy)
     for number in (2, 3):
-        monkeypatch.setattr(world.node(number).sql.statistics.refresher, "on_time", lambda: None)
+        monkeypatch.setattr(world.node(number).sql.statistics.refresher, "refresh", lambda: None)
     world.wait(2)
     world.at(1, "UPDATE t SET v = v + 1", "UPDATE u SET v = v + 1")
     world.wait(50)

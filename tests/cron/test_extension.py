@@ -118,7 +118,7 @@ def test_members_are_dropped_only_with_the_extension():
     assert world.at(1, "SELECT to_regnamespace('cron')") == [(None,)]
     world.wait(20)
     assert world.at(1, "SHOW JOBS") == world.at(1, "TABLE log") == []
-    assert not world.node(1).sql.adopter._cron_schedulers
+    assert not world.node(1).sql.poller.schedulers
     assert sqlstate_of(world, "CREATE EXTENSION pg_cron SCHEMA public") == "0A000"
     assert sqlstate_of(world, AS_ALICE, "CREATE EXTENSION pg_cron") == "42501"
     world.at(
@@ -220,7 +220,7 @@ def test_installation_of_an_earlier_release_gets_the_present_functions(monkeypat
     reactivating = script.replace("username = role_name\n", "username = role_name, active = is_active\n")
     assert reactivating != script
     with monkeypatch.context() as earlier:
-        earlier.setattr(extension_scripts, "read_script", lambda: parse(reactivating))
+        earlier.setattr(extension_scripts, "read_script", lambda name: parse(reactivating))
         world = cluster_with_cron()
     in_database = "SELECT cron.schedule_in_database('j', '@daily', 'SELECT 1', 'defaultdb')"
     world.at(1, in_database, "SELECT cron.alter_job(1, active := false)", in_database)

@@ -127,7 +127,7 @@ def test_backlog_is_bounded_survives_a_restart_and_goes_with_the_extension(monke
     world.at(1, f"SELECT cron.schedule('1 second', {LOGGING})")
     hold(world, "BEGIN", "LOCK TABLE cron.job_run_details")
     world.wait(12)
-    (extension_id,) = world.node(1).sql.adopter._cron_schedulers
+    (extension_id,) = world.node(1).sql.poller.schedulers
     backlog = Backlog(extension_id)
     deferred = world.run(backlog.read_runs(world.node(1).sql.services.kv.snapshot(), 1, 100))
     assert 3 <= len(deferred) <= 5 < run_count(world)

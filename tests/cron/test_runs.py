@@ -124,7 +124,7 @@ def test_run_ends_when_the_database_with_the_extension_is_dropped():
     world.at(1, "DROP DATABASE home WITH (FORCE)")
     world.wait(20)
     assert world.at(1, "SHOW JOBS") == []
-    assert not world.node(1).sql.adopter._cron_schedulers
+    assert not world.node(1).sql.poller.schedulers
 
 
 def test_history_is_bounded_for_each_job_and_as_a_whole():

@@ -177,7 +177,7 @@ def test_power_loss_during_the_conversion_preserves_views_and_indexes(monkeypatc
         CREATE UNIQUE INDEX ON t (length(v)) WHERE k > 0; CREATE VIEW v AS SELECT k FROM t WHERE v = 'ONE';
         INSERT INTO t (v) VALUES ('one')"""
     with monkeypatch.context() as patch, starting_as(4, script):
-        patch.setattr(Upgrades, "on_time", lambda self: None)
+        patch.setattr(Upgrades, "has_work", lambda self: False)
         world = LeaseWorld()
     begun, convert = [], texts.convert
     monkeypatch.setattr(texts, "convert", lambda c: (begun.append(world.loop.now_us), convert(c)))

@@ -12,16 +12,12 @@ import msgspec
 
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.member_calls import NOTHING, Call
-from txndb.exceptions import TxndbError
 from txndb.primitives.ids import NodeId
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.collation_check import CollationCheck
 from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.types import icu
 
-ROUND_US: Final = 3_000_000
-"""The pause between rounds while there is a mismatch or an unchecked index."""
-IDLE_ROUND_US: Final = 60_000_000
 _NAMED_MAX: Final = 8
 
 
@@ -47,8 +43,6 @@ class CollationMonitor:
         self._newest_catalog = Catalog(0, ())
         self._peers: list[NodeId] = []
         self._reports: dict[NodeId, CollationReport] = {}
-        self._last_round_us: int | None = None
-        self._is_running = False
         node.member_calls.answer(
             REPORT, lambda _: CollationReport(icu.library_fingerprint(), self.outdated_count)
         )
@@ -65,38 +59,26 @@ class CollationMonitor:
         self._check.observe(self._newest_catalog)
         await self._check.check_samples()
 
-    def on_time(self) -> None:
-        """Start a round of checks if one is due. Called about once a second."""
+    def is_icu_used(self) -> bool:
+        return self._check.is_icu_used
+
+    def has_work(self) -> bool:
+        """Return whether there is a mismatch, an unchecked index, or a peer that has not been asked."""
         self._check.observe(self._newest_catalog)
-        if self._newest_catalog.version and not self._check.is_icu_used:
-            self._reports = {}
-        elif not self._is_running and self._is_round_due():
-            self._is_running = True
-            self._node.spawn(self._run_round(), "collation check")
-
-    def _is_round_due(self) -> bool:
-        if self._last_round_us is None or self._peers != sorted(self._node.live_peers):
+        if not self._newest_catalog.version:
             return True
-        has_work = self.troubles() or self._check.pending() or not self._newest_catalog.version
-        pause_us = ROUND_US if has_work else IDLE_ROUND_US
-        return self._node.env.time.monotonic_us() >= self._last_round_us + pause_us
+        if not self._check.is_icu_used:
+            self._reports = {}
+            return False
+        return bool(self.troubles() or self._check.pending()) or self._peers != sorted(self._node.live_peers)
 
-    async def _run_round(self) -> None:
-        try:
-            if not self._newest_catalog.version:
-                await self._read_catalog()
-            if self._check.is_icu_used:
-                await self._ask_peers()
-            if self._check.outdated or self._check.pending():
-                await self._check_indexes()
-        except TxndbError as error:
-            if self._check.is_icu_used:
-                self._node.env.event(
-                    f"could not check indexes against this node's collations, will retry: {error.message}"
-                )
-        finally:
-            self._last_round_us = self._node.env.time.monotonic_us()
-            self._is_running = False
+    async def check(self) -> None:
+        if not self._newest_catalog.version:
+            await self._read_catalog()
+        if self._check.is_icu_used:
+            await self.ask_peers()
+        if self._check.outdated or self._check.pending():
+            await self._check_indexes()
 
     async def _read_catalog(self) -> None:
         """Load the current catalog. An idle node holds no catalog lease, so it would otherwise not learn of a REINDEX
@@ -115,7 +97,7 @@ class CollationMonitor:
             work = partial(self._check.check_fully, table, index, nodes_agree=nodes_agree)
             await self._services.scheduler.in_background(work)
 
-    async def _ask_peers(self) -> None:
+    async def ask_peers(self) -> None:
         self._peers = sorted(self._node.live_peers)
         self._reports = await self._node.member_calls.ask_all(REPORT, None, self._peers)
 

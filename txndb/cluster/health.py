@@ -33,7 +33,6 @@ from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.upgrades.service import Upgrades
 
-CHECK_EVERY_S: Final = 1.0
 SILENCE_US: Final = 4_000_000
 _NAMED_MAX: Final = 8
 _RESOLVED_MESSAGES: Final = {
@@ -249,15 +248,13 @@ class Health:
             "for good, restore a backup or see `txndb node recover --help`.",
         )
 
-    async def watch(self) -> None:
-        """Log changes of the cluster's health for as long as the node runs."""
-        while True:
-            await asyncio.sleep(CHECK_EVERY_S)
-            self.troubles = self._troubles()
-            self._log_troubles()
-            if ("replicas" in self.troubles and not self._node.store.slots) or self.why_not_restored():
-                self._node.descriptor_exchange.refresh_next_page()  # Ranges that are not here may be stale.
-            self._log_lease_changes()
+    def check(self) -> None:
+        """Log changes of the cluster's health."""
+        self.troubles = self._troubles()
+        self._log_troubles()
+        if ("replicas" in self.troubles and not self._node.store.slots) or self.why_not_restored():
+            self._node.descriptor_exchange.refresh_next_page()  # Ranges that are not here may be stale.
+        self._log_lease_changes()
 
     def _troubles(self) -> dict[str, str]:
         node = self._node

@@ -32,7 +32,7 @@ from txndb.ranges import api, keys
 from txndb.ranges.command import GcCommand
 from txndb.ranges.replica import Replica
 from txndb.sql.ddl.relations.lost_data import mark_lost_data
-from txndb.sql.jobs.records import JobType, Status, read_jobs, set_status
+from txndb.sql.jobs.records import Status, read_jobs
 from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.shared.services import SqlServices
@@ -53,9 +53,9 @@ async def release_withheld_ranges(node: NodeRole, services: SqlServices) -> None
     for replica in replicas:
         spans += await _find_affected_spans(node, replica)
     for job in await read_jobs(node.snapshot(), services.wall_us()):
-        if job.type is JobType.RESTORE and not job.is_finished:
-            reason = "the restore was canceled, because a range has lost all its replicas"
-            await set_status(node, job.id, Status.CANCELED, services.wall_us(), reason)
+        if not (job.is_finished or services.jobs.rules[job.type].survives_data_loss):
+            reason = f"the {job.type.lower()} was canceled, because a range has lost all its replicas"
+            await services.jobs.set_status(job.id, Status.CANCELED, reason)
     for name in await _mark_tables(services, spans):
         node.env.event(
             f"table {name!r} has lost data: drop it and restore it from a backup, "

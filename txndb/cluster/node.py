@@ -31,6 +31,7 @@ from txndb.cluster.handlers import ITEM_HANDLERS, answer_bare_calls
 from txndb.cluster.health import Health
 from txndb.cluster.housekeeping.background import TICK_S, BackgroundTasks
 from txndb.cluster.housekeeping.clock_keeper import ClockKeeper
+from txndb.cluster.housekeeping.duty_table import duty_table
 from txndb.cluster.housekeeping.purge import Purge
 from txndb.cluster.identity import Identity, load_identity, load_members, members_batch, save_identity
 from txndb.cluster.locks import hurries, probes, recalls, yield_requests
@@ -68,12 +69,11 @@ from txndb.cluster.wire.pending import PendingRequests
 from txndb.cluster.wire.routes import Routes
 from txndb.encoding.keys import KEY_MAX, KEY_MIN
 from txndb.exceptions import (
-    CorruptionError,
-    InternalError,
     ProtocolError,
     StoreError,
     TxndbError,
     UnavailableError,
+    is_fatal,
 )
 from txndb.memory.budget import MemoryBudget, MemoryKind
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId, Timestamp
@@ -87,6 +87,7 @@ from txndb.ranges.locks import LockEntry
 from txndb.ranges.outputs import FetchLocks, OfferLocks
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import Effect, bootstrap_batch
+from txndb.resources.duties import Duties
 from txndb.resources.scheduler import IS_ROUTED, TENANT
 from txndb.sql.large_values import CHARGED
 from txndb.sql.session.session import Session
@@ -103,9 +104,6 @@ from txndb.txn.upgrades import LostUpgrades
 
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
-
-_FATAL_ERRORS = (InternalError, StoreError, CorruptionError)
-"""Errors that are fatal when they arise in this process (rule P1). A refusal or a full disk is not among them."""
 
 
 class Node:
@@ -126,6 +124,7 @@ class Node:
         self.clock = Clock(env.time, options.error_bound_us)
         self.engine = env.open_engine()
         self.loop_watch = LoopWatch(env.time, round(TICK_S * 1e6))
+        self.duties = Duties(env.time.monotonic_us, self.spawn, env.event)
         self.routes = Routes(self)
         self.relayed_calls = relayed_calls.RelayedCalls(self, self.routes)
         self.calls = Calls(self.routes, env.time)
@@ -301,8 +300,9 @@ class Node:
         self.background_tasks.extent_keeper.start()
         self.env.transport.start(self.node, self.incarnation, self.cluster_id, self)
         self.store.wake_queue.sweep()
-        self.background_tasks.start()
-        self.spawn(self.health.watch(), "health")
+        self.background_tasks.start(
+            duty_table(self, self.clock_keeper, self.background_tasks, self.placement, self.sql, self.health)
+        )
         is_joining = self.identity.joining
         if is_joining:
             await joining.join(self, join)
@@ -373,7 +373,7 @@ class Node:
         await self._take_identity(identity, fresh=True, initial_data=initial_data)
         self.engine.extents.assume_no_garbage()
         self.store.load()
-        self.placement.keeper.on_time()
+        self.placement.keeper.read_local_row()
 
     async def _acquire_identity(self, addresses: list[str]) -> None:
         """Get a node id from a member and store it. The node is not a member yet."""
@@ -476,7 +476,7 @@ class Node:
         error = task.exception()
         if error is None:
             return
-        if isinstance(error, TxndbError) and (error.of_peer or not isinstance(error, _FATAL_ERRORS)):
+        if isinstance(error, TxndbError) and not is_fatal(error):
             self.env.event(f'background task "{task.get_name()}" failed: {error.message}')
         else:
             self.env.fatal(error)
@@ -757,7 +757,7 @@ class Node:
         self.store.on_peer_unreachable(peer)
         self.calls.fail_all(peer, "is unreachable")
         self.placement.sender.on_peer_down(peer)
-        self.sql.adopter.on_peer_down()
+        self.sql.services.jobs.alarm.ring_in()
         self.pending_requests.on_peer_down(peer)
 
     async def on_call(self, method: str, payload: bytes) -> bytes:
@@ -812,7 +812,9 @@ class Node:
             **self.scheduler.metrics(),
             **self.sql.services.statements.metrics(),
             **self.sql.services.jobs.metrics(),
-            **self.sql.replication.metrics(),
+            **self.sql.slot_monitor.metrics(),
+            **self.sql.subscription_monitor.metrics(),
+            **self.duties.metrics(),
             **self.memory.metrics(),
         }
 

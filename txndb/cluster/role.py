@@ -21,6 +21,7 @@ from txndb.cluster.wire.messages import Item, Member
 from txndb.cluster.wire.pending import PendingRequests
 from txndb.cluster.wire.routes import Routes
 from txndb.primitives.ids import NodeId, Timestamp
+from txndb.resources.duties import Duties
 from txndb.resources.scheduler import Scheduler
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp
 from txndb.sql.session.shared.cluster import Purged
@@ -39,14 +40,8 @@ class Splitter(Protocol):
         """Split a range at the key `cut`, unless a range already begins there."""
 
 
-class PeriodicWork(Protocol):
-    """The periodic work of the SQL layer."""
-
-    def on_time(self) -> None:
-        """Called about once a second."""
-
-    async def collect_garbage(self) -> None:
-        """Delete a limited amount of the data of dropped tables and indexes."""
+class HistoryUsers(Protocol):
+    """Tells which old row versions the SQL layer still needs."""
 
     async def slot_protections(self) -> list[ProtectedTimestamp]:
         """Read the protected timestamps of the replication slots."""
@@ -68,6 +63,7 @@ class NodeRole(HoldingNode, KV, Protocol):
     clock_bound: ClockBound
     descriptor_exchange: DescriptorExchange
     scheduler: Scheduler
+    duties: Duties
     retired: asyncio.Event
     """Set when the node is decommissioned."""
     version: ClusterVersion
@@ -91,8 +87,8 @@ class NodeRole(HoldingNode, KV, Protocol):
         """The split queue."""
 
     @property
-    def sql(self) -> PeriodicWork:
-        """The SQL layer's periodic work."""
+    def sql(self) -> HistoryUsers:
+        """The SQL layer."""
 
     async def remember(self, identity: Identity) -> None:
         """Replace the node's identity, and return when it is synced."""

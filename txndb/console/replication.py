@@ -30,7 +30,7 @@ class ReplicationPage:
     def __init__(self, node: Node, reader: CatalogReader) -> None:
         self._node = node
         self._reader = reader
-        self._subscriptions = node.sql.replication.subscriptions
+        self._subscriptions = node.sql.subscription_monitor
         self._slots: list[SlotStatus] = []
         self._read_us = 0
         self._reading = BackgroundRead(node, self._read)

@@ -280,6 +280,11 @@ class ProtocolError(TxndbError, sqlstate=SqlState.PROTOCOL_VIOLATION):
     """A peer sent bytes that its protocol does not allow."""
 
 
+def is_fatal(error: TxndbError) -> bool:
+    """Whether an error that ends a task must stop the node (rule P1). A refusal or a full disk must not."""
+    return isinstance(error, InternalError | StoreError | CorruptionError) and not error.of_peer
+
+
 sql_error = SqlError
 """The constructor for statement errors: `raise sql_error(SqlState.DIVISION_BY_ZERO, "division by zero")`."""
 

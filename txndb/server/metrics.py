@@ -55,6 +55,10 @@ BY_SUBJECT: Final = {
         "txndb_event_loop_lag_seconds": "How late the node's timers fired in the last half second, on average.",
         "txndb_event_loop_delay_seconds": "How late the node's periodic timer fired each time.",
     },
+    "Periodic work": {
+        "txndb_duty_success_age_seconds": "Time since each `duty` last succeeded, or found nothing to do.",
+        "txndb_duty_failures_total": "Failed runs of each `duty`.",
+    },
     "Memory": {
         "txndb_memory_working_bytes": "The part of --memory that is for statements and transactions.",
         "txndb_memory_used_bytes": "The working memory in use.",

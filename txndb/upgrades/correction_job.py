@@ -42,11 +42,13 @@ from txndb.sql.ddl.relations.exclusions import test_exclusions
 from txndb.sql.ddl.relations.indexes import rebuild_indexes
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.job_types.job_runner import new_record, store_job
+from txndb.sql.job_types.spec import JobSpec, resuming
 from txndb.sql.jobs.claims import Claim
 from txndb.sql.jobs.records import JobOwner, JobType, Status, read_jobs
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.session.planning.source import Source
+from txndb.sql.session.session import Session
 from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.startup import open_maintenance_session
 from txndb.sql.types.corrections import ALL_CORRECTIONS
@@ -79,10 +81,11 @@ async def start_if_due(services: SqlServices) -> None:
         await txn.commit()
 
     await run(services.kv, create)
-    services.jobs.poll_soon()
+    services.jobs.alarm.ring()
 
 
-async def correct_all(services: SqlServices, claim: Claim) -> None:
+async def _correct_all(session: Session, claim: Claim) -> None:
+    services = session.services
     survey = Survey(services.virtual)
     catalog = (await services.leases.acquire_at(services.kv.snapshot())).catalog
     pending = (await survey.advance(catalog)).correctable
@@ -102,6 +105,9 @@ async def correct_all(services: SqlServices, claim: Claim) -> None:
         done_count += 1
     if failures:
         raise failures[0]
+
+
+JOB_SPEC: Final = JobSpec(run=resuming(_correct_all))
 
 
 async def _correct_in_session(

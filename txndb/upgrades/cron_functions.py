@@ -26,7 +26,7 @@ def _bodies() -> dict[tuple[str, tuple[str, ...]], str]:
     """Return the body of each function by its name and the names of its arguments."""
     return {
         (node.name.parts[-1], tuple(formal.name for formal in node.formals)): option.value.text
-        for node in read_script()
+        for node in read_script(CRON.name)
         if isinstance(node, CreateRoutine)
         for option in node.options
         if option.name == "body"

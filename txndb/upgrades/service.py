@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from txndb.exceptions import TxndbError, log_if_internal
 from txndb.releases.versions import Since
+from txndb.resources.duties import Alarm
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.ddl.context import DdlContext
@@ -20,20 +20,15 @@ from txndb.upgrades.outdated import Findings, Outdated, Survey
 from txndb.upgrades.unquoted_paths import with_quoted_paths
 
 ROUND_US: Final = 3_000_000
-"""The least pause between two surveys of the catalog."""
-REFRESH_US: Final = 15_000_000
-"""How often a node that has reported something reads the catalog again. An idle node would otherwise see no change."""
+"""The pause between two surveys while the catalog changes, or corrections wait for the cluster version."""
 _NAMED_MAX: Final = 8
 
 
 class Upgrades:
     """The `OldFormats` of a node. Every node surveys its catalog, but only the leader of range 1 changes anything."""
 
-    def __init__(
-        self, services: SqlServices, monotonic_us: Callable[[], int], is_in_charge: Callable[[], bool]
-    ) -> None:
+    def __init__(self, services: SqlServices, is_in_charge: Callable[[], bool]) -> None:
         self._services = services
-        self._monotonic_us = monotonic_us
         self._is_in_charge = is_in_charge
         self._oid_repair = OidRepair(services)
         self._cron_renewal = CronRenewal(services)
@@ -41,8 +36,7 @@ class Upgrades:
         self._survey = Survey(services.virtual)
         self._findings = Findings([], [])
         self._troubles: dict[str, str] = {}
-        self._last_round_us = -REFRESH_US
-        self._is_running = False
+        self.alarm = Alarm()
         services.may_keep_old_results = self._may_keep_old_results
 
     def _may_keep_old_results(self, database_id: int) -> bool:
@@ -61,33 +55,24 @@ class Upgrades:
         """Note a committed catalog that the node has loaded."""
         if catalog.version > self._newest.version:
             self._newest = catalog
+            self.alarm.ring_in(ROUND_US)
 
     async def before_session(self, info: SessionInfo) -> None:
         is_dump = info.application_name == "pg_dump"
         await self._oid_repair.before_session(self._newest, info.database_id, is_dump=is_dump)
         await self._cron_renewal.before_session(self._newest, info.database_id)
 
-    def on_time(self) -> None:
-        """Start a round if one is due. The node calls this about once a second."""
-        has_news = self._newest.version > self._survey.catalog.version
-        is_unfinished = any(self._findings) or texts.are_left(self._newest)
-        may_begin = (
-            self._findings.correctable and self._may_correct() and not self._troubles.get("corrections")
-        )
-        pause_us = ROUND_US if has_news or may_begin else REFRESH_US
-        is_due = (has_news or is_unfinished) and self._monotonic_us() >= self._last_round_us + pause_us
-        if is_due and not self._is_running:
-            self._is_running = True
-            self._services.host.spawn(self._run_guarded(reloads=not has_news), "upgrade")
+    def has_work(self) -> bool:
+        return self._has_news() or any(self._findings) or texts.are_left(self._newest)
 
-    async def _run_guarded(self, *, reloads: bool) -> None:
-        try:
-            await self.run_round(reloads=reloads)
-        except TxndbError as error:
-            log_if_internal(error)  # The next round tries again.
-        finally:
-            self._last_round_us = self._monotonic_us()
-            self._is_running = False
+    def _has_news(self) -> bool:
+        return self._newest.version > self._survey.catalog.version
+
+    async def advance(self) -> None:
+        """Run a round. Without news it reads the catalog again, because an idle node would see no change."""
+        await self.run_round(reloads=not self._has_news())
+        if self._findings.correctable and not self._may_correct():
+            self.alarm.ring_in(ROUND_US)
 
     async def run_round(self, *, reloads: bool = True) -> None:
         services = self._services

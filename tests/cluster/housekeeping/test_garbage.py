@@ -9,6 +9,7 @@ import dataclasses
 import pytest
 
 from tests.support.cluster.disk_space import set_free_space
+from tests.support.cluster.duties import without_garbage_collection
 from tests.support.cluster.lease_world import OUTCOME_TTL_US, TABLES_RANGE, LeaseWorld
 from tests.support.waiting import do_nothing
 from txndb.cluster.housekeeping.garbage import GarbageCollector
@@ -173,7 +174,7 @@ def test_transaction_outcome_records_are_scanned_for_gc_once_per_ttl(monkeypatch
 
 def test_round_wakes_few_ranges_that_have_nothing_to_remove(monkeypatch):
     monkeypatch.setattr("txndb.cluster.housekeeping.garbage.EMPTY_BATCHES_MAX", 2)
-    monkeypatch.setattr("txndb.cluster.housekeeping.background.BackgroundTasks._collect", lambda self: None)
+    without_garbage_collection(monkeypatch)
     world = LeaseWorld(started=1)
     world.at(1, "CREATE TABLE s (k int PRIMARY KEY)", "ALTER TABLE s SPLIT AT VALUES (1), (2), (3), (4), (5)")
     world.wait(1)
@@ -206,7 +207,7 @@ def test_z4_restarted_node_reads_none_of_its_rows(monkeypatch):
 
 
 def test_z4_late_ingest_does_not_bring_back_a_row_whose_tombstone_is_being_collected(monkeypatch):
-    monkeypatch.setattr("txndb.cluster.housekeeping.background.BackgroundTasks._collect", lambda self: None)
+    without_garbage_collection(monkeypatch)
     world = LeaseWorld()
     node = world.node(1)
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)", "INSERT INTO t VALUES (1)")

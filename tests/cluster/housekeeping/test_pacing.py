@@ -94,7 +94,7 @@ def test_garbage_of_a_busy_range_is_collected_before_the_rest_of_an_older_store_
     older_store, monkeypatch
 ):
     monkeypatch.setattr(extent_garbage, "EXAMINED_MAX", 10)
-    monkeypatch.setattr(garbage, "PAUSE_S", 1.0)
+    monkeypatch.setattr(garbage, "BATCH_COST_US", 110_000)
     monkeypatch.setattr(garbage, "FIRST_WALKS_US", 1_000_000)
     node = older_store.node(1)
     node.limits = replace(node.limits, versions_us=1_000_000)
@@ -105,7 +105,7 @@ def test_garbage_of_a_busy_range_is_collected_before_the_rest_of_an_older_store_
     older_store.wait(35)
     assert len(list(node.engine.iterate(*busy.spans()[-1]))) == RANGE_ROWS
     assert not all(map(is_walked, table_states(older_store)))
-    monkeypatch.setattr(garbage, "PAUSE_S", 0.2)
+    monkeypatch.setattr(garbage, "BATCH_COST_US", 20_000)
     older_store.wait(50)
     assert all(map(is_walked, table_states(older_store)))
 

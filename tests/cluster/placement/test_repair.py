@@ -1,5 +1,6 @@
 """Replica repair when nodes become unresponsive, die or return (rules G5, G10 and G11)."""
 
+from tests.support.cluster.duties import without_garbage_collection
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.encoding.keys import KEY_MAX, KEY_MIN, data_span
 from txndb.sim.machine.network import NetworkOptions
@@ -80,7 +81,7 @@ def test_ranges_quiesce_while_a_node_is_down_and_the_node_catches_up_on_restart(
 
 def test_quiesced_ranges_are_repaired_despite_infrequent_background_checks(monkeypatch):
     monkeypatch.setattr("txndb.cluster.replicas.store.active_ranges.BATCH_SIZE", 1)
-    monkeypatch.setattr("txndb.cluster.housekeeping.background.BackgroundTasks._collect", lambda self: None)
+    without_garbage_collection(monkeypatch)
     world = PlaceWorld(4, 6, rebalance=False)
     world.until(lambda: not any(node.store.active.awake for node in world.running()))
     world.pause(1)

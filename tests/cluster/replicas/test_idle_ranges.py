@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support.cluster.duties import without_garbage_collection
 from tests.support.cluster.placement_world import ROWS, PlaceWorld
 from txndb.cluster.placement import placement
 from txndb.cluster.replicas.store import active_ranges
@@ -12,7 +13,7 @@ LAST_ROW = f"k = {ROWS - 1}"
 def idle_world(monkeypatch, range_count=2, batch_size=200):
     """Return three idle nodes, of which the first leads all ranges."""
     monkeypatch.setattr(active_ranges, "BATCH_SIZE", batch_size)
-    monkeypatch.setattr("txndb.cluster.housekeeping.background.BackgroundTasks._collect", lambda self: None)
+    without_garbage_collection(monkeypatch)
     world = PlaceWorld(3, range_count, rebalance=False)
     world.wait(8)
     return world

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.cluster.duties import without_garbage_collection
 from tests.support.cluster.lease_world import TABLES_RANGE, LeaseWorld
 from txndb.raft.core import Raft
 from txndb.sim.run import Request, run_seed
@@ -52,7 +53,7 @@ def wakings(monkeypatch):
 @pytest.fixture
 def quiet_world(monkeypatch):
     """An idle cluster whose garbage collection wakes no range."""
-    monkeypatch.setattr("txndb.cluster.housekeeping.background.BackgroundTasks._collect", lambda self: None)
+    without_garbage_collection(monkeypatch)
     world = idle_world()
     world.wait(5)
     return world

@@ -4,6 +4,7 @@ from itertools import combinations
 
 import pytest
 
+from tests.support.cluster.duties import without_garbage_collection
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster import descriptor_exchange
 from txndb.cluster.placement.inventory import collect_inventories
@@ -23,7 +24,7 @@ def world(monkeypatch):
     for name in ("PLACES_FIRST", "PLACES_MAX", "URGENT_PLACES_MIN"):
         monkeypatch.setattr(wake_queue, name, PLACES)
     monkeypatch.setattr(active_ranges, "BATCH_SIZE", 10)
-    monkeypatch.setattr("txndb.cluster.housekeeping.background.BackgroundTasks._collect", lambda self: None)
+    without_garbage_collection(monkeypatch)
     world = PlaceWorld(3, RANGE_COUNT, rebalance=False, node_dead_after=300_000_000)
     world.wait(8)
     assert lease_count(world, 1) > RANGE_COUNT

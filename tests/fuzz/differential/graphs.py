@@ -197,7 +197,8 @@ class Graph:
             definition = (
                 f"CONSTRAINT TRIGGER {name} AFTER {events} ON {table.name} INITIALLY DEFERRED FOR EACH ROW"
             )
-        elif kind == "STATEMENT" and rng.random() < 0.5:
+        # PostgreSQL puts a row that MERGE moves between partitions into other transition tables.
+        elif kind == "STATEMENT" and (rng.random() < 0.5 or table.is_partitioned):
             definition = f"TRIGGER {name} {rng.choice(('BEFORE', 'AFTER'))} {events} ON {table.name}"
         elif kind == "STATEMENT":
             event = rng.choice(("DELETE", "UPDATE"))

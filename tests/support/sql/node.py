@@ -53,8 +53,8 @@ class MemoryNode(Node):
         super().__init__(
             self._environment, NodeOptions(binary_version=version, gc_every_us=DAY_US, raft=raft)
         )
-        self.sql.statistics.refresher.on_time = lambda: None
-        self.sql.upgrades.on_time = lambda: None
+        self.sql.statistics.refresher.refresh = lambda: None
+        self.sql.upgrades.has_work = lambda: False
         self.commits_to_fail = 0
         """The number of upcoming commits to fail, counting only transactions that write table rows.
 

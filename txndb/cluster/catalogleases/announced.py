@@ -158,7 +158,7 @@ class AnnouncedLocks:
                     lock.gave_way[user.age] = waiter.keys & lock.granted
                 attempt.on_wound(reasons.SCHEMA_CHANGED)
 
-    def on_time(self) -> None:
+    def forget_silent(self) -> None:
         """Forget the locks of silent owners."""
         now_us = self._node.env.time.monotonic_us()
         for owner, (_, heard_us) in list(self._heard.items()):

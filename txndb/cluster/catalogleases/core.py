@@ -219,14 +219,12 @@ class NodeLeases:
         else:
             self._holder.on_request(sender, message)
 
-    def on_time(self) -> None:
+    def renew_if_due(self) -> None:
         """Start a background renewal when one is due (D3).
 
         It is due when the lease is in use and half of its duration has passed, or when a DDL has ended the lease for
-        some objects. This also renews and expires metadata locks.
+        some objects.
         """
-        self.requests.on_time()
-        self.announced.on_time()
         if self._acquirer.is_stopped or not self._node.clock.time.is_confirmed:
             return
         self._table.forget_expired(self._node.clock.earliest())

@@ -218,7 +218,7 @@ class LockRequests:
         if (lock := self._locks.get(txn)) is not None:
             lock.lapsing = keys
 
-    def on_time(self) -> None:
+    def renew(self) -> None:
         """Renew the locks, except those of transactions that have been wounded."""
         if not self._locks:
             return

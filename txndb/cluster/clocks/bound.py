@@ -127,11 +127,8 @@ class ClockBound:
 
     def __init__(self, node: BoundNode) -> None:
         self._node = node
-        self._raising = False
         self._error_us = BOUND_MAX_US
         """This member's own error at the last check."""
-        self._last_error = ""
-        """Why the last attempt to raise E for this member's own clock failed."""
         self._stepped_us: int | None = None
         """The monotonic time at which this member last took a step of a raise."""
 
@@ -149,25 +146,17 @@ class ClockBound:
         self._error_us = error_us = self._node.env.time.error_us()
         # A fixed error does not grow.
         expected_us = error_us + GROWTH_US if error_us > before_us else error_us
-        idle = self._node.clock.placed and not self._raising
-        return idle and identity.left_host and identity.latest_bound_us < expected_us <= OUTGROWN_MAX_US
+        return (
+            self._node.clock.placed
+            and identity.left_host
+            and identity.latest_bound_us < expected_us <= OUTGROWN_MAX_US
+        )
 
-    async def raise_if_due(self) -> None:
+    async def raise_above_own_error(self) -> None:
         """Raise the clock error bound before this node's error exceeds it, which would stop the node from serving."""
-        self._raising = True
-        try:
-            await self._raise_above_errors(
-                self._node.env.time.error_us() + GROWTH_US, off_host=True, members=self._members_to_ask(None)
-            )
-            self._last_error = ""
-        except (UnavailableError, StoreError) as error:  # retried while it is needed
-            if self._last_error != error.message:
-                self._last_error = error.message
-                self._node.env.event(
-                    f"could not raise the clock error bound to cover this node's clock error: {error.message}"
-                )
-        finally:
-            self._raising = False
+        await self._raise_above_errors(
+            self._node.env.time.error_us() + GROWTH_US, off_host=True, members=self._members_to_ask(None)
+        )
 
     def check_host_known(self) -> None:
         """Raise `UnavailableError` if this node is starting and has not yet checked whether it shares the members' host

@@ -32,8 +32,9 @@ from txndb.cluster.clocks.bound import CALL_TIMEOUT_US, MARGIN, BoundNode, Clock
 from txndb.cluster.identity import Identity
 from txndb.cluster.wire.member_calls import Call
 from txndb.cluster.wire.messages import Member
-from txndb.exceptions import TxndbError, UnavailableError, log_if_internal
+from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import NodeId
+from txndb.resources.duties import Run
 
 ATTEMPT_EVERY_US: Final = 3_000_000
 """How often the first member tries to lower the bound. The second tries half as often, and so on."""
@@ -105,7 +106,6 @@ class BoundLowering:
         self._varies_since_us: int | None = None
         """The monotonic time since which this process has watched an error that can change."""
         self._attempted_us = node.env.time.monotonic_us()
-        self._is_lowering = False
         self._asked_first = NodeId(0)
         """The member that prevented the last lowering. While it still does, an attempt costs only one call."""
 
@@ -126,29 +126,19 @@ class BoundLowering:
 
     # -- leading a lowering --------------------------------------------------------------------------------
 
-    def on_time(self) -> None:
-        """Start a lowering if one is due. Called about once a second."""
+    def lower_if_due(self) -> Run | None:
         node = self._node
-        if not self._is_worthwhile(self._needed_us()) or self._is_lowering:
-            return
+        if not self._is_worthwhile(self._needed_us()):
+            return None
         now_us = node.env.time.monotonic_us()
         rank = sum(member.node <= node.node for member in node.all_members())
-        is_due = now_us - self._attempted_us >= rank * min(ATTEMPT_EVERY_US, self._window_us)
-        if is_due:
-            self._attempted_us = now_us
-            self._is_lowering = True
-            node.spawn(self._try_to_lower(), "lower the clock bound")
+        if now_us - self._attempted_us < rank * min(ATTEMPT_EVERY_US, self._window_us):
+            return None
+        self._attempted_us = now_us
+        return self._lower()
 
     def _is_worthwhile(self, bound_us: int) -> bool:
         return bound_us < WORTHWHILE_SHARE * self._node.identity.error_bound_us
-
-    async def _try_to_lower(self) -> None:
-        try:
-            await self._lower()
-        except TxndbError as error:  # A member is down or has refused. The bound is safe as it is.
-            log_if_internal(error)
-        finally:
-            self._is_lowering = False
 
     async def _lower(self) -> None:
         node = self._node

@@ -278,8 +278,8 @@ class NodeCopies:
 
     # --- periodic work
 
-    def on_time(self) -> None:
-        """Build, maintain and drop copies as needed. Called about once a second."""
+    def maintain(self) -> None:
+        """Build, maintain and drop copies as needed."""
         now_us = self._node.env.time.monotonic_us()
         self._follow_catalog()
         for table in self._pinned.values():

@@ -93,11 +93,6 @@ class ClusterCopies(ColumnarCopies):
             return TOO_LITTLE_MEMORY
         return "" if self.node.limits.columnar_bytes else "the limit columnar_bytes is 0"
 
-    def on_time(self) -> None:
-        self.tasks.on_time()
-        if not self.obstacle():
-            self.copies.on_time()
-
     def _live_nodes(self) -> list[NodeId]:
         return sorted([self.node.node, *self.node.live_peers])
 

@@ -104,7 +104,7 @@ class TaskRunner:
         query.heard_us = self._node.env.time.monotonic_us()
         return query
 
-    def on_time(self) -> None:
+    def drop_abandoned(self) -> None:
         """Drop the queries whose gateways have fallen silent."""
         long_ago_us = self._node.env.time.monotonic_us() - messages.SILENCE_US
         for query_id, query in list(self._queries.items()):

@@ -1,33 +1,24 @@
-"""A node's periodic background work, such as Raft ticks, transaction recovery, splits and garbage collection.
+"""A node's tick, and the periodic work of its leaseholders. The tick also runs the duties of `duty_table`.
 
-Each kind of work runs in limited steps, and a leader's work for a range stops when it loses the lease. Query results
-are correct without this work, but it keeps the cluster healthy. It:
-
-- releases the locks of transactions that their gateway no longer runs (K5), recovers those left prepared (M7), and
-  resolves the writes of committed ones (M5);
-- maintains the meta index, runs replica placement, closes timestamps (G15) and splits ranges by size;
-- garbage-collects old row versions and transaction outcomes;
-- converts the store of an older release, so that its live rows are apart from their history;
-- compacts the Raft log (P3), and records in it that the latest flush was synced (P6).
+A leaseholder releases the locks of transactions that their gateway no longer runs (K5), recovers those left prepared
+(M7), resolves the writes of committed ones (M5) and closes timestamps (G15). That work stops when it loses the lease.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 
 from txndb.cluster.housekeeping.clock_keeper import ClockKeeper
 from txndb.cluster.housekeeping.extent_keeper import ExtentKeeper
 from txndb.cluster.housekeeping.garbage import GarbageCollector
-from txndb.cluster.housekeeping.holds import HistoryHold
 from txndb.cluster.housekeeping.index import RangeIndex
 from txndb.cluster.housekeeping.split_queue import SplitQueue
 from txndb.cluster.placement.placement import Placement
 from txndb.cluster.replicas.consistency import running_checksums
 from txndb.cluster.replicas.store.active_ranges import TRANSFERS_MAX
 from txndb.cluster.role import NodeRole
-from txndb.cluster.wire import leader_checks
 from txndb.cluster.wire.messages import AliveQuery, AliveReply
 from txndb.exceptions import TxndbError, UnavailableError
 from txndb.primitives.ids import AttemptId, NodeId
@@ -36,14 +27,12 @@ from txndb.ranges import api
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import DecisionRecord, PreparedAttempt
+from txndb.resources.duties import ROUND_US, Alarm, Duty
 from txndb.resources.limits import LEASES_HANDOVER_US
 from txndb.resources.pacer import Pacer
 from txndb.txn import recovery
 
 TICK_S = 0.05
-LIVENESS_S = 1.0
-SPLIT_QUEUE_EVERY_S = 0.5
-DISK_S = 1.0
 DECISION_TIMEOUT_US = 5_000_000
 RECOVERY_TIMEOUT_US = 30_000_000
 FULL_DISK_GC_EVERY_US = 10_000_000
@@ -59,60 +48,43 @@ class BackgroundTasks:
         self.index = RangeIndex(node)
         self._recovering: dict[bytes, None] = {}
         self._decisions_seen: dict[bytes, int] = {}
-        self._handles: dict[str, asyncio.TimerHandle] = {}
-        self._stopped = False
+        self._timer: asyncio.TimerHandle | None = None
         self._clock_keeper = clock_keeper
         self._clock_watch = clock_keeper.watch
         self._flush_count = 0
         self.split_queue = SplitQueue(node)
         self.garbage = GarbageCollector(node)
         self.extent_keeper = ExtentKeeper(node)
-        self._hold = HistoryHold(node, placement.store_pool)
-        self._leader_checks = leader_checks.LeaderChecks(node, node.calls)
+        self.disk_alarm = Alarm()
+        self.compaction_alarm = Alarm()
+        self.garbage_alarm = Alarm()
         self._migration_pacer = Pacer(node.env.time)
-        self._collected_us = 0
         self._sheds_leases = False
         """Whether more leases may have to be transferred before the next round."""
         self._asked_us = 0
         """When gateways were last asked which of the transactions that hold locks here are still running."""
 
-    def start(self) -> None:
-        """Start the periodic tasks."""
-        self._run_periodically("tick", TICK_S, self._tick)
-        self._run_periodically("liveness", LIVENESS_S, self._check_liveness)
-        self._run_periodically("split queue", SPLIT_QUEUE_EVERY_S, self.split_queue.turn)
-        self._run_periodically("compaction", self._node.options.raft.compact_every_us / 1e6, self._compact)
-        self._run_periodically("gc", self._node.options.gc_every_us / 1e6, self._collect)
-        self._run_periodically("leader checks", leader_checks.CHECK_EVERY_S, self._leader_checks.on_time)
-        self._run_periodically("disk", DISK_S, self._start_disk_check)
+    def start(self, duties: Iterable[Duty]) -> None:
+        self._node.duties.start(duties)
+        self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick)
 
     def stop(self) -> None:
-        """Cancel the periodic tasks without waiting for them."""
-        self._stopped = True
-        for handle in self._handles.values():
-            handle.cancel()
-
-    def _run_periodically(self, name: str, period_s: float, work: Callable[[], None]) -> None:
-        loop = asyncio.get_running_loop()
-
-        def turn() -> None:
-            if self._stopped:
-                return
-            self._handles[name] = loop.call_later(period_s, turn)
-            work()
-
-        self._handles[name] = loop.call_later(period_s, turn)
+        """Begin no further work. This does not wait for what is running."""
+        self._node.duties.stop()
+        if self._timer is not None:
+            self._timer.cancel()
 
     # -- time ----------------------------------------------------------------------------------------------
 
     def _tick(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick)
         store = self._node.store
         self._node.loop_watch.on_tick()
         self._clock_keeper.on_tick()
         store.disk.on_tick()
         store.capacity.charge_moved_rows()
         if store.capacity.is_check_due:
-            self._start_disk_check()
+            self.disk_alarm.ring()
         store.capacity.check_engine(TICK_S)
         store.tick()
         self._node.routes.on_tick()
@@ -121,12 +93,12 @@ class BackgroundTasks:
             store.flush_loop.attest_when_idle()
         self._flush_count = store.flush_loop.flush_count
         if not store.compactor.running_count and (store.engine.needs_flush() or store.engine.needs_sync()):
-            self._compact()  # before the engine would sync all of it by itself, on the event loop
+            self.compaction_alarm.ring()  # Otherwise the engine would sync by itself, on the event loop.
         if not store.engine.is_migrated and self._migration_pacer.allows_step:
             self._migrate_engine()
         if self._sheds_leases:
-            self._shed_leases_if_unable()
-        self.index.on_tick()
+            self.shed_leases_if_unable()
+        self._node.duties.run_due()
         self._placement.on_tick()
 
     def _migrate_engine(self) -> None:
@@ -140,31 +112,23 @@ class BackgroundTasks:
             except (OSError, TxndbError) as error:
                 node.env.fatal(error)
 
-    # -- liveness of gateways ------------------------------------------------------------------------------
+    # -- visits of ranges ----------------------------------------------------------------------------------
 
-    def _check_liveness(self) -> None:
-        self._clock_keeper.on_time()
-        self._shed_leases_if_unable()  # A new round forgets which ranges have had requests, and those go first.
+    def begin_visits(self) -> None:
+        """Choose the ranges that the duties of this round look at."""
         self._node.store.active.begin_round()
         self.garbage.note_visited_ranges()
-        self.extent_keeper.on_time()
-        self._hold.on_time()
-        now_us = self._node.env.time.monotonic_us()
-        late = now_us - self._asked_us > 2 * LIVENESS_S * 1e6
-        self._asked_us = now_us
-        self._placement.on_time()
-        self._scan_leaders(now_us, late=late)
-        self._node.sql.on_time()
 
-    def _shed_leases_if_unable(self) -> None:
+    def shed_leases_if_unable(self) -> None:
         """Transfer leases to the peers that serve, if this node cannot serve (T1) or accepts no writes (P1)."""
         is_able = self._node.clock.within_bound() and self._node.store.capacity.has_room
         self._sheds_leases = not is_able and self._transfer_some(self._clock_watch.serving)
 
-    def _scan_leaders(self, now_us: int, *, late: bool) -> None:
-        leaders = self._node.store.active.leaders()
-        self._check_version()
-        for replica in leaders:
+    def visit_leaseholders(self) -> None:
+        now_us = self._node.env.time.monotonic_us()
+        late = now_us - self._asked_us > 2 * ROUND_US
+        self._asked_us = now_us
+        for replica in self._node.store.active.leaders():
             leaseholder = replica.leaseholder
             if leaseholder is not None:
                 if leaseholder.locks.entries:
@@ -175,17 +139,12 @@ class BackgroundTasks:
                     leaseholder.start_lock_epochs()
                     self._node.store.process_outputs(replica)
                 self._close_timestamp(replica, leaseholder)
-        self._placement.run_queues(leaders)
 
     def _close_timestamp(self, replica: Replica, leaseholder: Leaseholder) -> None:
         if leaseholder.closed_timestamps.should_advance() and self._node.store.capacity.has_room:
             with suppress(UnavailableError):
                 leaseholder.closed_timestamps.advance()
             self._node.store.process_outputs(replica)
-
-    def _check_version(self) -> None:
-        if self._node.version.is_due() and self._node.store.leads_first_range():
-            self._node.spawn(self._node.version.raise_if_due(), "cluster version")
 
     def _ask_gateways(self, replica: Replica, leaseholder: Leaseholder, now_us: int, *, late: bool) -> None:
         node = self._node
@@ -291,30 +250,13 @@ class BackgroundTasks:
             self._recovering.pop(decision.attempt, None)
             self._decisions_seen.pop(decision.attempt, None)
 
-    # -- garbage -------------------------------------------------------------------------------------------
+    # -- disk space ----------------------------------------------------------------------------------------
 
-    def _collect(self) -> None:
-        """Start garbage collection of old row versions (S1) and transaction outcomes (M6), unless it is running.
-
-        The leader of range 1 also deletes the data of dropped tables.
-        """
-        self._collected_us = self._node.env.time.monotonic_us()
-        self._node.spawn(self.garbage.collect(), "garbage")
-        if self._node.store.leads_first_range():
-            self._node.spawn(self._node.sql.collect_garbage(), "dropped tables")
-
-    def _compact(self) -> None:
-        if not self._node.store.disk.is_hanging:  # Otherwise the tasks would pile up.
-            self._node.spawn(self._node.store.compactor.compact(), "compact")
-
-    def _start_disk_check(self) -> None:
+    async def check_disk(self) -> None:
         store = self._node.store
-        if not store.disk.is_hanging:
-            self._node.spawn(store.capacity.check_disk(store.active.slots()), "disk")
-        now_us = self._node.env.time.monotonic_us()
-        lacks_space = not store.capacity.has_room or store.resources.full_peers
-        if lacks_space and now_us - self._collected_us >= FULL_DISK_GC_EVERY_US:
-            self._collect()
+        if not store.capacity.has_room or store.resources.full_peers:
+            self.garbage_alarm.ring_in(FULL_DISK_GC_EVERY_US)
+        await store.capacity.check_disk(store.active.slots())
 
     # -- draining ------------------------------------------------------------------------------------------
 

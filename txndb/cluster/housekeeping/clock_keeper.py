@@ -28,6 +28,7 @@ from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Member
 from txndb.primitives.ids import TIMESTAMP_MAX, NodeId, physical_us
 from txndb.ranges.state import RangeState
+from txndb.resources.duties import Run
 
 CATCH_UP_US: Final = 1_000_000
 """A node serves while its clock is at most this far below its floor. Its statements then wait for the rest (T2)."""
@@ -195,19 +196,15 @@ class ClockKeeper:
         """Look for a step, so that an idle node does not take two steps for one."""
         self._node.clock.time.unconfirmed_us()
 
-    def on_time(self) -> None:
-        """Raise or lower the clock error bound if that is due, and compare clocks. Called about once a second."""
+    def compare(self) -> Run | None:
+        """Compare this clock with those of some members."""
         node = self._node
         if not self._has_caught_up() and node.clock.time.is_confirmed:
             # A member that shares this clock has reported a higher floor.
             node.clock.time.is_confirmed = False
             self._confirm_in_background()
-        if node.clock_bound.is_outgrown():
-            node.spawn(node.clock_bound.raise_if_due(), "clock bound")
-        self.lowering.on_time()
         self._warnings.check()
-        if not self._comparing:
-            node.spawn(self._compare(self._placement.store_pool.doubtful()), "clock watch")
+        return None if self._comparing else self._compare(self._placement.store_pool.doubtful())
 
     async def _compare(self, sample: Collection[NodeId] | None = None) -> None:
         """Compare this node's clock with the other members', asking only `sample` unless one of them disagrees."""

@@ -31,8 +31,7 @@ class ExtentKeeper:
             extents.LISTED_BYTES_MAX, node.memory.working_bytes // MEMORY_DIVISOR
         )
 
-    def on_time(self) -> None:
-        """Called about once a second."""
+    def keep(self) -> None:
         node = self._node
         extent_map = node.engine.extents
         self._reservation.resize(extent_map.listed_bytes)

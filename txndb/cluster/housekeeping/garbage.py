@@ -29,7 +29,7 @@ import msgspec
 
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import data_span, decode_data_key
-from txndb.exceptions import TxndbError, best_effort, log_if_internal
+from txndb.exceptions import TxndbError, UnavailableError, best_effort, log_if_internal
 from txndb.primitives.ids import AttemptId, RangeId, Timestamp, attempt_start, make_timestamp
 from txndb.ranges import keys
 from txndb.ranges.command import ClearCommand, GcCommand, OutcomeGcCommand, RemoveVersionsCommand
@@ -38,6 +38,7 @@ from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import HANDLERS, Effect, Verdict
 from txndb.resources.limits import OUTCOME_TTLS_MAX
+from txndb.resources.pacer import Pacer
 from txndb.sql.backup.protected_timestamps import (
     ProtectedTimestamp,
     delete_expired_protections,
@@ -49,10 +50,10 @@ from txndb.storage.engine import Reader
 from txndb.storage.extents import garbage as extent_garbage
 from txndb.storage.extents.garbage import Garbage
 
-PAUSE_S: Final = 0.05
-"""The pause after a full batch."""
-OVERLOADED_PAUSE_S: Final = 0.2
-"""The pause between two batches on an overloaded node. It still allows 5,000 versions to be removed per second."""
+BATCH_COST_US: Final = 5_000
+"""What the pacer charges for a full batch. It is not measured, because the replicas do most of the work."""
+OVERLOADED_COST_US: Final = 20_000
+"""The charge on an overloaded node. It still allows 5,000 versions to be removed per second."""
 BATCH_TIMEOUT_S: Final = 10.0
 """How long to wait for a batch to apply. After that, its leader has lost the lease or has no quorum."""
 METADATA_TIMEOUT_S: Final = 2.0
@@ -86,7 +87,7 @@ class GarbageCollector:
 
     def __init__(self, node: NodeRole) -> None:
         self._node = node
-        self._running = False
+        self._pacer = Pacer(node.env.time, credit_us=0)
         self._visited: set[RangeId] = set()
         self._protected_timestamps: list[ProtectedTimestamp] | None = None
         self._slot_protections: list[ProtectedTimestamp] = []
@@ -99,7 +100,7 @@ class GarbageCollector:
         """For each range: the timestamp before which its outcomes were fully collected."""
 
     def note_visited_ranges(self) -> None:
-        """Add the ranges that periodic work visits now to the next round. Called about once a second."""
+        """Add the ranges that periodic work visits now to the next round."""
         self._visited.update(slot.replica.range_id for slot in self._node.store.active.slots())
 
     def _take_visited_leaders(self) -> list[Replica]:
@@ -115,34 +116,30 @@ class GarbageCollector:
         return leaders
 
     async def collect(self) -> None:
-        """Run one round over the led ranges that have been visited since the last one, unless a round is running."""
-        if self._running:
-            return
-        self._running = True
+        """Collect old row versions (S1) and outcomes (M6) in the led ranges that were visited since the last round."""
         self._empty_batches_left = EMPTY_BATCHES_MAX
-        try:
-            leaders = self._take_visited_leaders()
-            if not leaders:
-                return
-            self._protected_timestamps_read_us = self._node.clock.time.now_us()
-            self._protected_timestamps = await self._read_protected_timestamps()
-            await self._delete_expired_protections()
-            retired = await self._read_retired()
-            unwalked: dict[Replica, int] = {}
-            for count, replica in enumerate(leaders, 1):
-                if not count % RANGES_PER_STEP:
-                    await asyncio.sleep(PAUSE_S)
-                for span in retired:
-                    await self._clear(replica, span)
-                history_bytes = self._history_bytes_if_unwalked(replica)
-                if history_bytes is None:
-                    await self._maybe_collect(replica, self._collect_versions)
-                else:
-                    unwalked[replica] = history_bytes
-                await self._maybe_collect(replica, self._collect_outcomes)
-            await self._walk_first_time(unwalked)
-        finally:
-            self._running = False
+        leaders = self._take_visited_leaders()
+        if not leaders:
+            return
+        self._protected_timestamps_read_us = self._node.clock.time.now_us()
+        self._protected_timestamps = await self._read_protected_timestamps()
+        await self._delete_expired_protections()
+        retired = await self._read_retired()
+        unwalked: dict[Replica, int] = {}
+        for count, replica in enumerate(leaders, 1):
+            if not count % RANGES_PER_STEP:
+                await self._pause()
+            for span in retired:
+                await self._clear(replica, span)
+            history_bytes = self._history_bytes_if_unwalked(replica)
+            if history_bytes is None:
+                await self._maybe_collect(replica, self._collect_versions)
+            else:
+                unwalked[replica] = history_bytes
+            await self._maybe_collect(replica, self._collect_outcomes)
+        await self._walk_first_time(unwalked)
+        if self._protected_timestamps is None:
+            raise UnavailableError("the protected timestamps cannot be read, so all row versions are kept")
 
     async def _maybe_collect(
         self, replica: Replica, collect: Callable[[Replica, Leaseholder], Awaitable[None]]
@@ -349,9 +346,9 @@ class GarbageCollector:
         return False
 
     async def _pause(self, share_of_step: float = 1) -> None:
-        await asyncio.sleep(
-            share_of_step * (OVERLOADED_PAUSE_S if self._node.scheduler.is_overloaded else PAUSE_S)
-        )
+        cost_us = OVERLOADED_COST_US if self._node.scheduler.is_overloaded else BATCH_COST_US
+        self._pacer.charge(round(share_of_step * cost_us))
+        await self._pacer.pause()
 
     async def _apply(self, replica: Replica, command: Command) -> Effect | None:
         """Propose a batch and return its effect, or None if it was not applied as proposed."""

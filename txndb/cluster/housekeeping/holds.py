@@ -12,8 +12,8 @@ from typing import Final
 from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.replicas.store.capacity import low_space_bytes
 from txndb.cluster.role import NodeRole
-from txndb.exceptions import best_effort
 from txndb.primitives.ids import Timestamp, make_timestamp
+from txndb.resources.duties import Run
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, set_hold
 
 LIFETIME_US_MAX: Final = 600_000_000
@@ -30,14 +30,13 @@ class HistoryHold:
         self._stored: ProtectedTimestamp | None = None
         self._is_unknown = False
         """Whether a change is under way, or may have failed."""
-        self._is_writing = False
         self._is_refused = False
 
-    def on_time(self) -> None:
-        """Register, renew or end the hold. Called about once a second."""
+    def renew(self) -> Run | None:
+        """Register, renew or end the hold."""
         node = self._node
-        if self._is_writing or not node.clock.within_bound():
-            return
+        if not node.clock.within_bound():
+            return None
         now_us = node.clock.time.now_us()
         lifetime_us = min(LIFETIME_US_MAX, 2 * node.limits.versions_us)
         wanted = self._wanted(now_us, lifetime_us)
@@ -46,9 +45,7 @@ class HistoryHold:
             is_due = wanted is not stored
         else:
             is_due = wanted.at < stored.at or stored.until < make_timestamp(now_us + lifetime_us // 2)
-        if is_due or self._is_unknown:
-            self._is_writing = True
-            node.spawn(self._write(wanted), "history hold")
+        return self._write(wanted) if is_due or self._is_unknown else None
 
     def _wanted(self, now_us: int, lifetime_us: int) -> ProtectedTimestamp | None:
         node = self._node
@@ -79,11 +76,7 @@ class HistoryHold:
 
     async def _write(self, hold: ProtectedTimestamp | None) -> None:
         self._is_unknown = True
-        try:
-            with best_effort(TimeoutError):  # The next second tries again.
-                async with asyncio.timeout(TIMEOUT_S):
-                    await set_hold(self._node, self._node.node, hold)
-                self._stored = hold
-                self._is_unknown = False
-        finally:
-            self._is_writing = False
+        async with asyncio.timeout(TIMEOUT_S):
+            await set_hold(self._node, self._node.node, hold)
+        self._stored = hold
+        self._is_unknown = False

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Final
 
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Descriptors
-from txndb.exceptions import OutcomeUnknownError, RetryError, UnavailableError
 from txndb.primitives.ids import TIMESTAMP_MAX, RangeId
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.storage import mvcc
@@ -25,7 +23,6 @@ class RangeIndex:
     def __init__(self, node: NodeRole) -> None:
         self._node = node
         self.due: dict[RangeId, RangeDescriptor] = {}
-        self._writing = False
 
     def publish(self, descriptor: RangeDescriptor) -> None:
         """Publish the descriptor of a range that this node leads."""
@@ -36,13 +33,10 @@ class RangeIndex:
         if row is None or _is_older(row, descriptor):
             self.due[descriptor.range_id] = descriptor
 
-    def on_tick(self) -> None:
-        """Write the pending descriptors."""
-        if self.due and not self._writing:
-            self._writing = True
-            self._node.spawn(self._write(list(self.due.values())[:WRITTEN_TOGETHER_MAX]), "meta index")
+    async def write_pending(self) -> None:
+        """Write some of the pending descriptors. After a failure they stay pending."""
+        descriptors = list(self.due.values())[:WRITTEN_TOGETHER_MAX]
 
-    async def _write(self, descriptors: list[RangeDescriptor]) -> None:
         async def write(txn: Txn) -> None:
             rows = await txn.get([meta_key(descriptor.end) for descriptor in descriptors], Lock.EXCLUSIVE)
             for row, descriptor in sorted(
@@ -52,14 +46,10 @@ class RangeIndex:
                     await _put_descriptor(txn, descriptor)
             await txn.commit()
 
-        try:
-            with suppress(UnavailableError, RetryError, OutcomeUnknownError):  # they stay pending
-                await run(self._node, write, attempts_max=ATTEMPTS_MAX)
-                for descriptor in descriptors:
-                    if self.due.get(descriptor.range_id) == descriptor:
-                        del self.due[descriptor.range_id]
-        finally:
-            self._writing = False
+        await run(self._node, write, attempts_max=ATTEMPTS_MAX)
+        for descriptor in descriptors:
+            if self.due.get(descriptor.range_id) == descriptor:
+                del self.due[descriptor.range_id]
 
 
 async def _put_descriptor(txn: Txn, descriptor: RangeDescriptor) -> None:

@@ -31,6 +31,7 @@ from txndb.primitives.ids import RangeId
 from txndb.ranges import api
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import RangeState
+from txndb.resources.duties import Run
 from txndb.resources.limits import RANGE_BYTES_SPLIT
 from txndb.resources.pacer import Pacer
 from txndb.storage import extent_map as extents
@@ -57,29 +58,21 @@ class SplitQueue:
     def __init__(self, node: NodeRole) -> None:
         self._node = node
         self._last_policy = node.policy
-        self._running_urgencies: set[bool] = set()
-        """Contains True while the task for urgent ranges runs, and False while that for the others does."""
         self._measuring: set[RangeId] = set()
         self._urgent_pacer = Pacer(node.env.time, URGENT_SHARE)
         self._unhurried_pacer = Pacer(node.env.time)
         self._separating = asyncio.Lock()
 
-    def turn(self) -> None:
-        """Start measuring the ranges that have grown."""
-        for is_urgent in (True, False):
-            if is_urgent not in self._running_urgencies and self._due(is_urgent=is_urgent):
-                self._running_urgencies.add(is_urgent)
-                self._node.spawn(self._measure_all(is_urgent=is_urgent), "sizes")
+    def measure_due(self, *, is_urgent: bool) -> Run | None:
+        """Measure the ranges of one urgency that have grown."""
+        return self._measure_all(is_urgent=is_urgent) if self._due(is_urgent=is_urgent) else None
 
     async def _measure_all(self, *, is_urgent: bool) -> None:
-        try:
-            while due := self._due(is_urgent=is_urgent):
-                for slot in due:
-                    if self._is_due(slot, is_urgent=is_urgent):
-                        await self._check_alone(slot.replica)
-                        await (self._urgent_pacer if is_urgent else self._unhurried_pacer).pause()
-        finally:
-            self._running_urgencies.remove(is_urgent)
+        while due := self._due(is_urgent=is_urgent):
+            for slot in due:
+                if self._is_due(slot, is_urgent=is_urgent):
+                    await self._check_alone(slot.replica)
+                    await (self._urgent_pacer if is_urgent else self._unhurried_pacer).pause()
 
     async def _check_alone(self, replica: Replica) -> None:
         """Check a range's size, and keep the other task from splitting it meanwhile."""

@@ -32,7 +32,7 @@ from txndb.cluster.environment import Environment
 from txndb.cluster.identity import Identity
 from txndb.cluster.wire.member_calls import RAW, Call, MemberCalls
 from txndb.cluster.wire.messages import Member
-from txndb.exceptions import ProtocolError, StoreError, TxndbError, UnavailableError
+from txndb.exceptions import ProtocolError, StoreError, UnavailableError
 from txndb.primitives.ids import NodeId
 from txndb.releases.versions import BINARY_VERSION
 
@@ -82,9 +82,6 @@ class ClusterVersion:
         self.binary_version = binary_version
         """The newest version that this member's binary supports."""
         self._node = node
-        self._raising = False
-        self._last_error = ""
-        """Why the last raise failed."""
 
     @property
     def in_use(self) -> int:
@@ -93,27 +90,16 @@ class ClusterVersion:
 
     def is_due(self) -> bool:
         """Whether every member supports a newer version than the cluster's."""
-        return not self._raising and self._common_version() > self._node.identity.version
+        return self._common_version() > self._node.identity.version
 
     def _common_version(self) -> int:
         return min((member.binary_version for member in self._node.all_members()), default=0)
 
-    async def raise_if_due(self) -> None:
-        """Raise the version to the newest that all members support. It is retried while `is_due`."""
-        self._raising = True
+    async def raise_to_common(self) -> None:
+        """Raise the version to the newest that all members support."""
         version = self._common_version()
-        try:
-            await self._raise(version)
-            self._node.env.event(f"raised the cluster version to {version}")
-            self._last_error = ""
-        except TxndbError as error:
-            if self._last_error != error.message:
-                self._last_error = error.message
-                self._node.env.event(
-                    f"could not raise the cluster version to {version}, will retry: {error.message}"
-                )
-        finally:
-            self._raising = False
+        await self._raise(version)
+        self._node.env.event(f"raised the cluster version to {version}")
 
     async def _raise(self, version: int) -> None:
         members = self._node.all_members()

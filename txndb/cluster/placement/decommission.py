@@ -23,6 +23,7 @@ from txndb.exceptions import sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import NodeId
 from txndb.ranges.descriptor import node_of
+from txndb.resources.duties import Run
 from txndb.sql.catalog.store import descriptor_key
 
 STOPPING_US: Final = 60_000_000
@@ -39,7 +40,6 @@ class Decommissioner:
         self._node = node
         self._keeper = keeper
         self._store_pool = store_pool
-        self._is_advancing = False
         self._stopping_since_us: dict[NodeId, int] = {}
         self._connection_waits_us: dict[NodeId, int] = {}
         node.member_calls.answer(_CONNECTION_WAIT, lambda _: node.options.connection_wait_us)
@@ -136,24 +136,19 @@ class Decommissioner:
 
     # -- automatic steps -----------------------------------------------------------------------------------
 
-    def on_time(self) -> None:
-        """Advance the nodes that are leaving to their next stages. Called about once a second on range 1's leader."""
+    def advance(self) -> Run | None:
+        """Advance the nodes that are leaving to their next stages."""
         leaving = {
             node_id: stage
             for node_id, stage in self._node.policy.stages.items()
             if stage < DecommissionStage.DECOMMISSIONED
         }
-        if leaving and not self._is_advancing:
-            self._is_advancing = True
-            self._node.spawn(self._advance_completed_stages(leaving), "decommissioning")
+        return self._advance_completed_stages(leaving) if leaving else None
 
     async def _advance_completed_stages(self, leaving: dict[NodeId, DecommissionStage]) -> None:
-        try:
-            for node_id, stage in leaving.items():
-                if await self._is_stage_complete(node_id, stage):
-                    await self._advance(node_id, stage)
-        finally:
-            self._is_advancing = False
+        for node_id, stage in leaving.items():
+            if await self._is_stage_complete(node_id, stage):
+                await self._advance(node_id, stage)
 
     async def _advance(self, node_id: NodeId, stage: DecommissionStage) -> None:
         def change(policy: Policy) -> Policy:

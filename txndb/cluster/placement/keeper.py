@@ -75,7 +75,7 @@ class PolicyKeeper:
         """Return the nodes whose messages are ignored."""
         return [node for node, stage in self.policy.stages.items() if stage >= DecommissionStage.REFUSED]
 
-    def on_time(self) -> None:
+    def read_local_row(self) -> None:
         """Adopt a newer policy from the local replica of the policy row, if this node has one.
 
         The node that changed the row may have died before it told the others.

@@ -55,12 +55,12 @@ class LoadSplitter:
         self.splitting: dict[RangeId, SplitReason] = {}
         """The ranges being split, each with the reason."""
 
-    def on_time(self, leaders: list[Replica]) -> None:
-        """Start splitting the ranges that are busy or cross a zone boundary. Called about once a second."""
+    def split_due(self) -> None:
+        """Start splitting the ranges that are busy or cross a zone boundary."""
         node = self._node
         now_us = self._node.env.time.monotonic_us()
         boundaries = node.policy.boundaries()
-        for replica in leaders:
+        for replica in node.store.active.leaders():
             holder = replica.leaseholder
             if holder is None:
                 continue

@@ -77,12 +77,12 @@ class MergeQueue:
         self.merged_count = 0
         node.member_calls.answer(_HOLDS_BOTH, self._confirm_both_ranges)
 
-    def on_time(self, leaders: list[Replica]) -> None:
-        """Resume the merges in progress, or start one that is due. Called about once a second."""
+    def merge_due(self) -> None:
+        """Resume the merges in progress, or start one that is due."""
         inherited = self._store_pool.aligned_by_others()
         slots = self._node.store.slots
         others = [slots[range_id].replica for range_id in sorted(inherited) if range_id in slots]
-        for replica in [*leaders, *(other for other in others if other.is_serving)]:
+        for replica in [*self._node.store.active.leaders(), *(other for other in others if other.is_serving)]:
             holder = replica.leaseholder
             if holder is None or not holder.state.descriptor.mergeable or replica.range_id in self.merging:
                 continue

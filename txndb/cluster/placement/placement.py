@@ -1,4 +1,4 @@
-"""Composes and schedules the parts of placement on one node."""
+"""Composes the parts of placement on one node."""
 
 from __future__ import annotations
 
@@ -30,7 +30,6 @@ from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import PolicyNews, Report
 from txndb.primitives.ids import NodeId
 from txndb.ranges.descriptor import node_of
-from txndb.ranges.replica import Replica
 
 MEMBERS_PER_SKIPPED_ROUND: Final = 10
 REPORTS_PER_TURN: Final = 1_000
@@ -59,7 +58,7 @@ class Placement:
         self._rounds_skipped = 0
         node.member_calls.answer(INVENTORY, self._inventory)
 
-    def _is_member(self) -> bool:
+    def is_member(self) -> bool:
         node = self._node
         return len(node.all_members()) > len(node.other_members())
 
@@ -82,7 +81,7 @@ class Placement:
     def on_tick(self) -> None:
         """Advance replica changes, and send reports and look for new changes when due. Called many times a second."""
         self._survey_due |= self._fitness.on_tick()
-        should_survey = (self.replicate_queue.advance() or self._survey_due) and self._is_member()
+        should_survey = (self.replicate_queue.advance() or self._survey_due) and self.is_member()
         if should_survey:
             self._survey_due = False
             self.store_pool.count()
@@ -92,31 +91,21 @@ class Placement:
         if should_survey:
             self.replicate_queue.survey()
 
-    def on_time(self) -> None:
-        """Expire a partial snapshot, refresh the policy and detect silent members. Called about once a second."""
-        self.receiver.on_time()
-        if self._is_member():
-            self._probe_due = True
-            self.keeper.on_time()
-            for silent in self.store_pool.on_time():
-                self.sender.on_peer_down(silent)
+    def probe_members(self) -> None:
+        """Begin a round of probes, and detect silent members."""
+        self._probe_due = True
+        for silent in self.store_pool.next_round():
+            self.sender.on_peer_down(silent)
 
-    def run_queues(self, leaders: list[Replica]) -> None:
-        """Run one round of replica GC, splits, merges, consistency checks, decommissioning and lease transfers.
+    def check_consistency(self) -> None:
+        self.consistency.check_if_due(self.store_pool.tally.totals.serving)
 
-        It is called after `on_time`, with the leaders that are due for a visit.
-        """
-        if not self._is_member():
-            self.store_pool.count()
-            return
-        self.replica_gc.on_time()
-        self.replicate_queue.remind_removed_nodes()
-        self.load_splitter.on_time(leaders)
-        self.merger.on_time(leaders)
-        self.consistency.on_time(self.store_pool.tally.totals.serving)
-        if self._node.store.leads_first_range():
-            self.decommissioner.on_time()
+    def rebalance(self) -> None:
+        """Transfer leases that are better held elsewhere, and make this tick look for replicas to move."""
         self.store_pool.count()
+        if not self.is_member():
+            return
+        self.replicate_queue.remind_removed_nodes()
         if self._skips_round():
             return
         self._survey_due = True
@@ -124,6 +113,7 @@ class Placement:
             busy = self.merger.merging | self.replicate_queue.changing.keys()
             views = self.store_pool.views()
             keeps_leases = views[self._node.node].is_eligible
+            leaders = self._node.store.active.leaders()
             self._lease_balancer.run(
                 [replica for replica in leaders if not keeps_leases or replica.range_id not in busy],
                 views,

@@ -110,8 +110,8 @@ class StorePool:
         else:
             self.stalled_since_us.pop(sender, None)
 
-    def on_time(self) -> list[NodeId]:
-        """Return the members that have just fallen silent. Called about once a second."""
+    def next_round(self) -> list[NodeId]:
+        """Return the members that have just fallen silent."""
         node = self._node
         now_us = self._node.env.time.monotonic_us()
         elapsed_us = min(now_us - self._last_round_us, TURN_US_MAX)

@@ -1,4 +1,4 @@
-"""The schema `txndb_internal`: nodes, ranges, replicas, leases, queues, zones, columnar copies, commits and memory."""
+"""The schema `txndb_internal`: nodes, ranges, replicas, leases, queues, zones, duties, memory and the like."""
 
 from __future__ import annotations
 
@@ -13,9 +13,11 @@ from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.placement.values import ZONE_OPTIONS
 from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.role import NodeRole
+from txndb.cluster.wire.member_calls import NOTHING, Call
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId, Timestamp, physical_us
 from txndb.ranges.descriptor import RangeDescriptor, node_of
+from txndb.resources.duties import DutyReport
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, read_protections_in_force
 from txndb.sql.catalog.activity import StatementCounts, StatementKey
 from txndb.sql.catalog.descriptors import TableDesc, TablespaceDesc
@@ -30,6 +32,7 @@ from txndb.sql.types.core import lookup_type
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 
 Rows = list[tuple[Datum, ...]]
+_DUTIES: Final = Call("duties", NOTHING, list[DutyReport])
 _COLUMNS: Final = {
     "nodes": "node_id address:text locality:text liveness:text membership:text replicas leases load is_gateway:bool",
     "ranges": "range_id start_key:text end_key:text generation leaseholder replicas:_int8 dead:_int8 learning:_int8 "
@@ -43,6 +46,7 @@ _COLUMNS: Final = {
     "size_bytes detail:text",
     "commits": "userid:oid dbid:oid queryid query:text commits mean_ranges:float8",
     "memory": "node_id kind:text pid:int4 bytes spillable_bytes",
+    "duties": "node_id duty:text period_seconds:float8 running:bool last_success:timestamptz failures last_error:text",
     "history_holds": "kind:text holder:text since:timestamptz expires:timestamptz",
 }
 """The columns of each table. A column without a type is an int8."""
@@ -80,6 +84,7 @@ class InternalTables:
         self._columnar = columnar
         self._node = node
         self._store_pool = store_pool
+        node.member_calls.answer(_DUTIES, lambda _: node.duties.reports(node.env.time.wall_us()))
 
     def tables(self) -> list[VirtualTable]:
         """Return the virtual tables to register."""
@@ -94,6 +99,7 @@ class InternalTables:
             "columnar_copies": self._columnar_copies,
             "commits": self._commits,
             "memory": self._memory,
+            "duties": self._duties,
             "history_holds": self._history_holds,
         }
         return [
@@ -136,6 +142,22 @@ class InternalTables:
             )
             for key, counts in totals.items()
             if counts.commits
+        ]
+
+    async def _duties(self, catalog: Catalog) -> Rows:
+        answers = await self._node.member_calls.ask_all(_DUTIES, None)
+        return [
+            (
+                node,
+                duty.name,
+                duty.every_s,
+                duty.is_running,
+                duty.succeeded_us and duty.succeeded_us - UNIX_EPOCH_US,
+                duty.failure_count,
+                duty.last_error,
+            )
+            for node, duties in answers.items()
+            for duty in duties
         ]
 
     async def _memory(self, catalog: Catalog) -> Rows:

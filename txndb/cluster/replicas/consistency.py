@@ -84,7 +84,7 @@ class ConsistencyChecker:
         self.checked_count = self.differing_count = self.quarantined_count = 0
         node.member_calls.answer(_CHECKSUM, self._answer)
 
-    def on_time(self, lease_count: int) -> None:
+    def check_if_due(self, lease_count: int) -> None:
         """Start the next check when it is due. Checks are spread over the interval."""
         node = self._node
         every_us = node.policy.settings.consistency_check_interval

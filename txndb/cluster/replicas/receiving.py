@@ -82,8 +82,8 @@ class SnapshotReceiver:
             self._discard_transfer()
         return b"ok" if is_accepted else REFUSED
 
-    def on_time(self) -> None:
-        """Discard a partial snapshot that has been idle for too long. Called about once a second."""
+    def discard_if_idle(self) -> None:
+        """Discard a partial snapshot that has been idle for too long."""
         transfer = self.transfer
         if transfer is None:
             return

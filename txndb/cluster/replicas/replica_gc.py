@@ -30,8 +30,8 @@ class ReplicaGC:
         self._suspects: dict[RangeId, None] = {}
         self._checking: set[RangeId] = set()
 
-    def on_time(self) -> None:
-        """Check whether frozen or leaderless replicas are obsolete. Called about once a second."""
+    def check_stranded(self) -> None:
+        """Check whether frozen or leaderless replicas are obsolete."""
         now_us = self._node.env.time.monotonic_us()
         for replica in self._node.store.active.replicas():
             frozen = replica.state is not None and replica.state.freeze is not None

@@ -117,8 +117,8 @@ class ActivityCollector:
             yield MemoryUse(node.node, *user, pinned[user] + size, size)
         yield MemoryUse(node.node, "free", None, max(0, node.memory.working_bytes - node.memory.bytes))
 
-    def on_time(self) -> None:
-        """Look for deadlocks and idle lock holders if a session's request is stuck. Called about once a second."""
+    def watch_waits(self) -> None:
+        """Look for deadlocks and idle lock holders if a session's request is stuck."""
         if self._sessions.has_stuck_request():
             self._node.spawn(self._sessions.end_deadlocks(self._node.contention), "deadlocks")
         if waits := wait_notices.unexplained_waits(self._sessions):

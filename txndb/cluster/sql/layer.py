@@ -9,8 +9,9 @@ from txndb.cluster.bucket_leases import BucketLeases
 from txndb.cluster.catalogleases import NodeLeases
 from txndb.cluster.collations import CollationMonitor
 from txndb.cluster.columnar.dispatch import ClusterCopies
-from txndb.cluster.feed.monitor import ReplicationMonitor
 from txndb.cluster.feed.rounds import ClusterFeed
+from txndb.cluster.feed.slot_monitor import SlotMonitor
+from txndb.cluster.feed.subscription_monitor import SubscriptionMonitor
 from txndb.cluster.follower_reads import FollowerReads
 from txndb.cluster.housekeeping.garbage import holds_much
 from txndb.cluster.lost_ranges import release_withheld_ranges
@@ -30,18 +31,17 @@ from txndb.cluster.wire.messages import SessionMessage
 from txndb.encoding.keys import GROUP_INDEX_ID, table_prefix
 from txndb.encoding.locations import IndexLocation
 from txndb.exceptions import (
-    DiskFullError,
     OutcomeUnknownError,
     RetryError,
     SnapshotTooOldError,
     UnavailableError,
-    best_effort,
 )
 from txndb.primitives.ids import NodeId, Timestamp
 from txndb.ranges.descriptor import node_of
 from txndb.releases.versions import Since
+from txndb.resources.duties import Run
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
-from txndb.sql.adoption import JobAdopter
+from txndb.sql import startup
 from txndb.sql.backup.archive import Location
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp
 from txndb.sql.catalog.buckets import bucket_starts
@@ -49,7 +49,10 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows, descriptor_key, load_catalog
 from txndb.sql.ddl.index_data.garbage import RETIRED_BYTES_MIN, collect_garbage, count_garbage
 from txndb.sql.executor.scans import scan_spec
-from txndb.sql.executor.sequences.sweeper import SWEEP_EVERY_US, BlockSweeper
+from txndb.sql.executor.sequences.sweeper import BlockSweeper
+from txndb.sql.job_types.poller import JobPoller
+from txndb.sql.job_types.registry import JOB_SPECS
+from txndb.sql.jobs.records import JobType
 from txndb.sql.jobs.tables import job_tables
 from txndb.sql.replication.functions import SlotFunctions
 from txndb.sql.replication.slots import read_slot_protections
@@ -61,7 +64,6 @@ from txndb.sql.session.session import Session
 from txndb.sql.session.shared.cluster import Purged, RangePlace, RangeShape
 from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.snapshots.function import partitions_function
-from txndb.sql.startup import open_session, sweep_removed_nodes
 from txndb.sql.statistics.sizes import RangeSize
 from txndb.sql.subscriptions.conninfo import Conninfo
 from txndb.sql.subscriptions.status import subscription_tables
@@ -72,7 +74,7 @@ from txndb.sql.types.postgres_versions import NEWEST_VERSIONS
 from txndb.txn.api import Lock, ProgramCompiler, ReadView, Txn
 from txndb.txn.run import run
 from txndb.txn.tracing import Span
-from txndb.upgrades.correction_job import correct_all
+from txndb.upgrades import correction_job
 from txndb.upgrades.service import Upgrades
 
 RANDOM_BITS = 53
@@ -91,7 +93,7 @@ class SqlNode:
         self._detector = placement.store_pool.detector
         self._removed_nodes = placement.keeper.refused
         self.control = Control(node, placement, follower_reads)
-        self._collecting = self._started = False
+        self.is_started = False
         self._bucket_starts: set[bytes] = set()
         """The start keys of hash-sharded index buckets at which a range is known to begin, so that no split
         is needed.
@@ -117,7 +119,7 @@ class SqlNode:
             monotonic_us=time.monotonic_us,
         )
         self.services.last_session = node.options.first_counters.session - 1
-        self._sweep_due_us = self._removed_count = 0
+        self._removed_count = 0
         search_worker = cache(lambda: node.env.open_worker("txndb-patterns"))
         self.services.search_worker = lambda call: search_worker().run(call)
         self.services.sequences.peers = self.sequence_peers = SequencePeers(node, self.services.sequences)
@@ -137,9 +139,10 @@ class SqlNode:
         self.services.virtual.register(BucketLeases(node).table())
         self.contention = ClusterContention(node, self.services.statements)
         self.services.virtual.register(self.contention.table())
-        self.upgrades = Upgrades(self.services, time.monotonic_us, lambda: node.store.leads_first_range())
+        self.upgrades = Upgrades(self.services, lambda: node.store.leads_first_range())
         self.services.old_formats = self.upgrades
-        self.adopter = JobAdopter(self.services, time.monotonic_us, correct_all)
+        self.services.startup = startup
+        self.poller = JobPoller(self.services, JOB_SPECS | {JobType.UPGRADE: correction_job.JOB_SPEC})
         self.notifier = Notifier(node, self.services.notifications)
         self.tracer = Tracer(node)
         self.services.statements.log = node.env.event
@@ -148,7 +151,8 @@ class SqlNode:
         self.leases.requests.sessions = self.services.sessions
         self.collations = CollationMonitor(node, self.services)
         self.services.feed = self._feed = ClusterFeed(node)
-        self.replication = ReplicationMonitor(node, self.services)
+        self.slot_monitor = SlotMonitor(node, self.services.sessions)
+        self.subscription_monitor = SubscriptionMonitor(node, self.leases)
         self._register_slots()
 
     def _register_slots(self) -> None:
@@ -182,7 +186,7 @@ class SqlNode:
                     await self._node.split_queue.separate_system_data()
                 await release_withheld_ranges(self._node, self.services)
                 await announce_recovery(self._node)
-                self._started = True
+                self.is_started = True
                 return
             except (SnapshotTooOldError, RetryError, UnavailableError, OutcomeUnknownError):
                 await asyncio.sleep(READ_RETRY_S)
@@ -211,7 +215,7 @@ class SqlNode:
 
     async def new_session(self, user: str, database: str, options: dict[str, str]) -> Session:
         """Open a session. Raises 28000 for an unknown role, 3D000 for an unknown database."""
-        session = await open_session(self.services, user, database, options)
+        session = await startup.open_session(self.services, user, database, options)
         try:
             await self.upgrades.before_session(session.context.info)
             await self.collations.before_session()
@@ -226,7 +230,7 @@ class SqlNode:
 
     def last_known_catalog(self) -> Catalog | None:
         """Return the newest catalog that this node has read. Even an idle node keeps it nearly current."""
-        catalogs = filter(None, (self.leases.last_catalog(), self.replication.subscriptions.catalog))
+        catalogs = filter(None, (self.leases.last_catalog(), self.subscription_monitor.catalog))
         return max(catalogs, key=lambda known: known.version, default=None)
 
     async def find_last_known_login(self, user: str) -> Login | None:
@@ -324,32 +328,22 @@ class SqlNode:
 
         It also splits hash-sharded indexes at their buckets, and drops the temporary objects of removed nodes.
         """
-        if self._collecting or not self._started:  # A new cluster may have no catalog yet.
-            return
-        self._collecting = True
-        try:
-            chunks_max = GARBAGE_CHUNKS_MAX + await count_garbage(self._node)
-            work = partial(collect_garbage, self._node, chunks_max, self.on_emptied, self.takes_much_space)
-            await self.services.scheduler.in_background(work)
-            await self._split_buckets()
-            await self._sweep_removed_nodes()
-        except (RetryError, UnavailableError, DiskFullError) as error:
-            self._node.env.event(f"could not garbage-collect dropped tables, will retry: {error.message}")
-        finally:
-            self._collecting = False
+        chunks_max = GARBAGE_CHUNKS_MAX + await count_garbage(self._node)
+        work = partial(collect_garbage, self._node, chunks_max, self.on_emptied, self.takes_much_space)
+        await self.services.scheduler.in_background(work)
+        await self._split_buckets()
+        await self._sweep_removed_nodes()
 
     async def _sweep_removed_nodes(self) -> None:
         if removed := self._removed_nodes():
             members = {member.node for member in self._node.all_members()}.difference(removed)
-            with best_effort():  # The next round of garbage collection tries again.
-                await sweep_removed_nodes(self.services, removed, members)
+            await startup.sweep_removed_nodes(self.services, removed, members)
 
-    def _notice_removed_nodes(self) -> None:
-        """Drop a node's temporary objects as soon as it has been removed."""
-        if (count := len(self._removed_nodes())) != self._removed_count:
-            self._removed_count = count
-            if self._node.store.leads_first_range():
-                self._node.spawn(self._sweep_removed_nodes(), "removed nodes")
+    def notice_removed_nodes(self) -> Run | None:
+        """Drop a node's temporary objects as soon as it has been removed. Garbage collection makes up for a failure."""
+        known_count, self._removed_count = self._removed_count, len(self._removed_nodes())
+        is_due = known_count != self._removed_count and self._node.store.leads_first_range()
+        return self._sweep_removed_nodes() if is_due else None
 
     async def _split_buckets(self) -> None:
         """Split hash-sharded indexes and groups at their buckets, in case the node that created one has failed to."""
@@ -382,44 +376,30 @@ class SqlNode:
     def _open_transactions(self) -> set[bytes]:
         return {session.attempt for session in self.services.sessions.states() if session.attempt}
 
-    def _sweep(self) -> None:
-        """Remove what dropped objects and rolled-back sequences have left, and complete the zones of partitions."""
-        now_us = self._node.env.time.monotonic_us()
-        catalog = self.leases.current_catalog()
-        if catalog is not None and now_us >= self._sweep_due_us:
-            self._sweep_due_us = now_us + SWEEP_EVERY_US
+    def sweep_sequence_blocks(self) -> None:
+        if (catalog := self.leases.current_catalog()) is not None:
+            self._block_sweeper.sweep(catalog)
+
+    async def forget_dropped(self) -> None:
+        if (catalog := self.leases.current_catalog()) is not None:
             self.services.forget_dropped(catalog)
-            self._node.spawn(self.services.forget_outdated_plans(catalog), "outdated plans")
-            if self.services.orphaned_counters.candidates:
-                self._node.spawn(self._delete_orphaned_counters(), "orphaned counters")
-            may_inherit = self.services.kv.version_in_use >= Since.INHERITED_ZONES
-            if may_inherit and self.control.lacks_inherited_zones(catalog.tracking(None)):
-                self._node.spawn(self.control.inherit_zones(catalog.tracking(None)), "zones of partitions")
+            await self.services.forget_outdated_plans(catalog)
 
-    async def _delete_orphaned_counters(self) -> None:
-        with best_effort():  # The next sweep tries again.
-            await self.services.orphaned_counters.delete()
+    async def complete_zones(self) -> None:
+        """Give the partitions that lack one the zone of their parent."""
+        catalog = self.leases.current_catalog()
+        may_inherit = self.services.kv.version_in_use >= Since.INHERITED_ZONES
+        if catalog is not None and may_inherit and self.control.lacks_inherited_zones(catalog.tracking(None)):
+            await self.control.inherit_zones(catalog.tracking(None))
 
-    def on_time(self) -> None:
-        """Run the SQL layer's periodic work. Called about once a second."""
-        self.leases.on_time()
+    def relieve_memory(self) -> None:
         self._node.memory.relieve()
         self._node.memory.relieve_disk(DATA_ROOM_BYTES - self._node.store.capacity.free_bytes)
-        self.notifier.on_time(self._detector.probed)
+
+    def check_notifications(self) -> None:
+        self.notifier.announce_last_number(self._detector.probed)
         self.notifier.note_failures(self._detector.suspects)
-        self.activity_collector.on_time()
-        self.tracer.on_time()
+
+    def update_tenants(self) -> None:
         self.services.sessions.update_tenants(self.leases.current_catalog())
         self.services.scheduler.forget_tenants(self.services.sessions.tenants)
-        self.sequence_peers.on_time()
-        self._block_sweeper.on_time(self.leases.current_catalog())
-        self.services.ordered_sequences.on_time()
-        self._sweep()
-        if self._started:
-            self._notice_removed_nodes()
-            self.statistics.on_time()
-            self.columnar.on_time()
-            self.adopter.on_time()
-            self.collations.on_time()
-            self.upgrades.on_time()
-            self.replication.on_time()

@@ -49,7 +49,7 @@ class Notifier:
         """For each sender: its incarnation, and the number up to which everything was delivered."""
         self._resend_requests: dict[NodeId, int] = {}
         """For each sender, the sequence number from which it was last asked to resend. This suppresses duplicate
-        requests until the message arrives or `on_time` runs.
+        requests until the message arrives or `announce_last_number` runs.
         """
         self._incarnations: dict[NodeId, int] = {}
         """The incarnation with which each peer was last seen connected."""
@@ -80,9 +80,9 @@ class Notifier:
         ):
             self._retained_bytes -= _size(self._retained.popleft())
 
-    def on_time(self, probed: list[NodeId]) -> None:
+    def announce_last_number(self, probed: list[NodeId]) -> None:
         """Resend the sequence number of the last notification message, so that peers detect lost messages, which can
-        occur even on a working connection. Called about once a second.
+        occur even on a working connection.
         """
         self._resend_requests.clear()
         if self._last_number:
@@ -90,7 +90,7 @@ class Notifier:
                 self._node.send(peer, Notified(self._node.incarnation, self._last_number))
 
     def note_failures(self, silence_us: Mapping[NodeId, int]) -> None:
-        """End the listeners if a peer has fallen silent, restarted or been removed. Called about once a second.
+        """End the listeners if a peer has fallen silent, restarted or been removed.
 
         Those that connect while it is silent are ended when it restarts, because it may have kept committing.
         """

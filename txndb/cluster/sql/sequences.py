@@ -44,8 +44,8 @@ class SequencePeers:
             return None
         return await self._node.member_calls.ask(NodeId(node), BLOCKS, question)
 
-    def on_time(self) -> None:
-        """Renew the leases of blocks, and move sources to their callers. Called about once a second."""
+    def renew_leases(self) -> None:
+        """Renew the leases of blocks, and move sources to their callers."""
         for work in (*self._cache.renewals(), *self._source.moves(self._node.live_peers)):
             self._node.spawn(work, "sequence lease")
 

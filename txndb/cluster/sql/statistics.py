@@ -8,6 +8,7 @@ from txndb.cluster.members.failure_detector import FailureDetector
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.member_calls import NOTHING, Call
 from txndb.primitives.ids import NodeId
+from txndb.resources.duties import Alarm, Run
 from txndb.sql.catalog.activity import StatementFilter, StatementReport
 from txndb.sql.session.configuration.settings import Settings
 from txndb.sql.session.shared.services import SqlServices
@@ -30,16 +31,16 @@ class StatisticsPeers:
         target = int(Settings(services.settings).get("default_statistics_target"))
         self.refresher = Refresher(
             services.statistics,
-            node,
-            node.env.time.monotonic_us,
-            node.env.event,
+            lambda: node.node,
+            node.env.time,
             target,
             services.scheduler,
             services.statements.scans,
         )
         self._unnotified: dict[NodeId, None] = {}
         """The members that have not yet acknowledged that new statistics were stored."""
-        self._is_notifying = False
+        self.news_alarm = Alarm()
+        self.refresh_alarm = Alarm()
         self._peers: list[NodeId] = []
         services.statistics.on_stored = self._announce
         services.statements.peers = self
@@ -47,14 +48,14 @@ class StatisticsPeers:
         node.member_calls.answer(_STATEMENTS, lambda _: services.statements.report())
         node.member_calls.answer(_RESET, self._on_reset)
 
-    def on_time(self) -> None:
-        """Retry pending notifications, and run the refresher. Called about once a second."""
+    def notify_peers(self) -> Run | None:
+        """Send the pending notifications."""
         peers = list(self._node.live_peers)
         if peers != self._peers:  # a node may have stopped between storing statistics and announcing them
             self._peers = peers
             self.refresher.is_behind = True
-        self._maybe_notify()
-        self.refresher.on_time()
+        unnotified = [peer for peer in self._unnotified if peer in self._node.live_peers]
+        return self._notify(unnotified) if unnotified else None
 
     def _announce(self, only_counts: bool) -> None:
         """Notify peers that statistics were stored, so that they reload them all. Every node that writes stores row
@@ -63,23 +64,16 @@ class StatisticsPeers:
         self._unnotified.update(
             dict.fromkeys(self._detector.probed if only_counts else self._node.other_members())
         )
-        self._maybe_notify()
-
-    def _maybe_notify(self) -> None:
-        peers = [peer for peer in self._unnotified if peer in self._node.live_peers]
-        if peers and not self._is_notifying:
-            self._is_notifying = True
-            self._node.spawn(self._notify(peers), "statistics news")
+        self.news_alarm.ring()
 
     async def _notify(self, peers: list[NodeId]) -> None:
         self._unnotified = {peer: None for peer in self._unnotified if peer not in peers}
         answers = await self._node.member_calls.ask_all(_STORED, None, peers)
         self._unnotified.update((peer, None) for peer in peers if peer not in answers)
-        self._is_notifying = False
 
     def _on_stored(self, _: None) -> bool:
         self.refresher.is_behind = True
-        self.refresher.on_time()
+        self.refresh_alarm.ring()
         return True
 
     async def reports(self) -> list[StatementReport]:

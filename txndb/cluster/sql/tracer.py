@@ -52,8 +52,8 @@ class Tracer:
             store.set_recorder(None)
         return recorder.spans[:SPANS_MAX] if recorder else []
 
-    def on_time(self) -> None:
-        """Stop a recorder that is full, and discard expired traces. Called about once a second."""
+    def expire(self) -> None:
+        """Stop a recorder that is full, and discard expired traces."""
         for statement, (recorder, began_us) in list(self._traced.items()):
             if len(recorder.spans) > SPANS_MAX and self._node.store.recorder is recorder:
                 self._node.store.set_recorder(None)

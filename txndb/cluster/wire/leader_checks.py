@@ -31,8 +31,8 @@ class LeaderChecks:
         self._calls = calls
         self._asking: set[tuple[RangeId, NodeId]] = set()
 
-    def on_time(self) -> None:
-        """Ask the other voters of each range that has long calls. Called every `CHECK_EVERY_S`."""
+    def check_long_calls(self) -> None:
+        """Ask the other voters of each range that has long calls."""
         for range_id, callee in self._calls.waiting_for(LONG_US):
             descriptor = self._gateway.sender.cache.of_range(range_id)
             if descriptor is None:

@@ -11,6 +11,6 @@ from txndb.sim.broken.variants import Variant
 
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "A1": [Variant(DiskWatch, "on_tick", lambda self: None)],
-    "A2": [Variant(LeaderChecks, "on_time", lambda self: None)],
+    "A2": [Variant(LeaderChecks, "check_long_calls", lambda self: None)],
     "A3": [Variant(LoopWatch, "on_tick", lambda self: None)],
 }

@@ -61,7 +61,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "live-only": [Variant(RecentDeletions, "since", _no_deletions)],
     "Z4": [Variant(ExtentMap, "save", _save_later)],
     "Z4-snapshot": [Variant(VersionedEngine, "_place", _place_unnoticed)],
-    "Z5": [Variant(HistoryHold, "on_time", lambda hold: None)],
+    "Z5": [Variant(HistoryHold, "renew", lambda hold: None)],
     "Z6": [Variant(ExtentMap, "on_ingested", lambda *arguments: None)],
     "Z6-deletions": [Variant(RecentDeletions, "add_unlisted", lambda deletions, ts: None)],
     "Z8": [Variant(LogCompactor, "_stored_index", lambda compactor, state: state.applied_index)],

@@ -20,7 +20,7 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.inheritance import ancestors_of
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.functions.extensions import CRON
+from txndb.sql.functions.extensions import JOB_RUNNING_EXTENSIONS
 
 
 def may_be_member(catalog: Catalog, table: TableDesc) -> bool:
@@ -33,10 +33,12 @@ def is_publishable(catalog: Catalog, table: TableDesc) -> bool:
     return not table.strategy and may_be_member(catalog, table)
 
 
-def belongs_to_pg_cron(catalog: Catalog, table: TableDesc) -> bool:
-    """Whether a table is one of pg_cron's, whose jobs must not run on a subscriber too (rule J15)."""
-    extension = catalog.tracking(None).extension(table.database_id, CRON.name)
-    return extension is not None and table.id in extension.member_ids
+def lists_jobs(catalog: Catalog, table: TableDesc) -> bool:
+    """Whether a table belongs to an extension that runs jobs, which must not run on a subscriber too (rule J15)."""
+    extensions = (
+        catalog.tracking(None).extension(table.database_id, name) for name in JOB_RUNNING_EXTENSIONS
+    )
+    return any(extension and table.id in extension.member_ids for extension in extensions)
 
 
 def replica_identity(table: TableDesc) -> str:
@@ -111,7 +113,7 @@ def published_as(catalog: Catalog, publication: PublicationDesc, table: TableDes
         return None
     for relative in reversed(lineage_of(catalog, table)):
         if (
-            (publication.all_tables and not belongs_to_pg_cron(catalog, relative))
+            (publication.all_tables and not lists_jobs(catalog, relative))
             or publication.has_schema(relative.schema_id)
             or publication.member(relative.id)
         ):

@@ -37,7 +37,7 @@ from txndb.sql.catalog.descriptors import (
     encode_descriptor,
 )
 from txndb.sql.catalog.snapshot import CHANGES_PER_TURN, Catalog
-from txndb.sql.functions.extensions import CRON
+from txndb.sql.functions.extensions import JOB_RUNNING_EXTENSIONS
 from txndb.sql.types.postgres_versions import DatabaseVersions
 from txndb.txn.api import KV, Lock, ReadView, Txn
 from txndb.txn.run import run
@@ -55,8 +55,8 @@ _SEQUENCE: Final = SEQUENCES
 _GARBAGE: Final = SYSTEM + b"\x06"
 HOLDS: Final = SYSTEM + b"\x0fholds"
 JOBS: Final = SYSTEM + b"\x10jobs"
-CRON_INSTALLATIONS: Final = JOBS + b"\x00"
-"""Lists the databases with pg_cron beside the active jobs, so that idle nodes find them without a catalog lease."""
+JOB_EXTENSIONS: Final = JOBS + b"\x00"
+"""Lists the extensions that run jobs beside the active jobs, so that idle nodes find them without a catalog lease."""
 SCHEDULES: Final = JOBS + b"\x02"
 BACKED_UP: Final = (ROWID_KEY, _GARBAGE)
 """The key span of the row id counter, the descriptors and the sequences."""
@@ -246,9 +246,9 @@ def write_changes(txn: Txn, put: Iterable[Descriptor], dropped: Iterable[int]) -
     """
     for descriptor in put:
         txn.put(descriptor_key(descriptor.id), encode_descriptor(descriptor))
-        if isinstance(descriptor, ExtensionDesc) and descriptor.name == CRON.name:
+        if isinstance(descriptor, ExtensionDesc) and descriptor.name in JOB_RUNNING_EXTENSIONS:
             txn.put(
-                CRON_INSTALLATIONS + descriptor.id.to_bytes(8, "big"),
+                JOB_EXTENSIONS + descriptor.id.to_bytes(8, "big"),
                 descriptor.database_id.to_bytes(8, "big"),
             )
     for object_id in dropped:

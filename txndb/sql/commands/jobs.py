@@ -11,7 +11,8 @@ from txndb.primitives.datum import Datum
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.descriptors import READ_ALL_STATS_ID
 from txndb.sql.job_types.job_runner import wait_for_job
-from txndb.sql.jobs.records import JobRecord, JobType, Status, read_job, read_jobs, set_status
+from txndb.sql.jobs.records import JobRecord, Status, read_job, read_jobs
+from txndb.sql.jobs.rules import Refusal
 from txndb.sql.jobs.tables import JOB_COLUMNS, job_row
 from txndb.sql.parse.ast.jobs import ControlJob, ShowJobs
 from txndb.sql.session.api import ColumnInfo, Result
@@ -51,6 +52,11 @@ def _no_such_job(job_id: int) -> SqlError:
     return sql_error(SqlState.UNDEFINED_OBJECT, f"job {job_id} does not exist")
 
 
+def _refuse(job: JobRecord, refusal: Refusal | None) -> None:
+    if refusal is not None:
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f"job {job.id} {refusal.reason}", hint=refusal.hint)
+
+
 async def _find_job(session: Session, job_id: int) -> JobRecord:
     job = await read_job(session.services.kv.snapshot(), job_id) if 0 < job_id < 1 << 63 else None
     if job is None:
@@ -71,9 +77,8 @@ async def show_jobs(
         job = await _find_job(session, node.job_id)
         if not _may_see(may, job):
             raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f"permission denied for job {job.id}")
-        if node.when_complete and job.type is JobType.CRON:
-            hint = "Its outcome will be in cron.job_run_details."
-            raise sql_error(SqlState.WRONG_OBJECT_TYPE, f"job {job.id} is a run of pg_cron", hint=hint)
+        if node.when_complete:
+            _refuse(job, services.jobs.rules[job.type].wait_refusal)
         jobs = [(node.when_complete and await wait_for_job(services, job.id)) or job]
     rows = [job_row(job, services.wall_us()) for job in jobs]
     return Result(f"SHOW {len(rows)}", SHOW_JOBS_COLUMNS, rows)
@@ -88,18 +93,14 @@ async def control_job(
     require_writable(session, tag)
     job = await _find_job(session, node.job_id)
     may = await _checker(session, None)
-    if job.type is JobType.SUBSCRIPTION:
-        hint = "Use ALTER SUBSCRIPTION or DROP SUBSCRIPTION."
-        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f"job {job.id} belongs to a subscription", hint=hint)
-    if job.type is JobType.CRON:
-        hint = "Call pg_cancel_backend with its job_pid from cron.job_run_details."
-        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f"job {job.id} is a run of pg_cron", hint=hint)
-    if job.type is not JobType.SCHEMA_CHANGE:
-        may.must_be_superuser("control a backup, a restore or an upgrade")
+    rules = services.jobs.rules[job.type]
+    _refuse(job, rules.control_refusal)
+    if rules.needs_superuser:
+        may.must_be_superuser(f"control a job of type {job.type}")
     if not may.acts_for(job.owner.role_id):
         raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f"permission denied for job {job.id}")
     line = await audit_line(session.context, source.text)
-    changed = await set_status(services.kv, job.id, status, services.wall_us(), "job canceled by user")
+    changed = await services.jobs.set_status(job.id, status, "job canceled by user")
     if changed is None:
         raise _no_such_job(job.id)
     if changed.status is not status:
@@ -108,7 +109,7 @@ async def control_job(
             f"job {job.id} has already ended, with the status {changed.status}",
         )
     if status is Status.RUNNING:
-        services.jobs.poll_soon()
+        services.jobs.alarm.ring()
     elif (claim := services.jobs.claims.get(job.id)) is not None:
         claim.interrupt()
     services.statements.log(line)

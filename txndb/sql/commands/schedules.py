@@ -132,7 +132,7 @@ async def create_schedule(
         return True
 
     rows = [schedule_row(schedule, None)] if await run(services.kv, store) else []
-    services.jobs.poll_soon()
+    services.jobs.alarm.ring()
     return Result("CREATE SCHEDULE", COLUMNS, rows)
 
 
@@ -179,5 +179,5 @@ async def control_schedule(
         session.notice(
             "NOTICE", SqlState.SUCCESSFUL_COMPLETION, f'schedule "{node.schedule}" does not exist, skipping'
         )
-    services.jobs.poll_soon()
+    services.jobs.alarm.ring()
     return Result(tag)

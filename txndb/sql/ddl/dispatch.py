@@ -45,7 +45,7 @@ from txndb.sql.ddl.relations.exclusions import create_table_with_exclusions
 from txndb.sql.ddl.relations.recursion.clones import follow_parents
 from txndb.sql.ddl.relations.statistics import change_statistics, create_statistics
 from txndb.sql.ddl.role_names import find_role
-from txndb.sql.functions.extensions import CRON
+from txndb.sql.functions.extensions import SCRIPTED_EXTENSIONS
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.acl import (
     AlterRole,
@@ -294,8 +294,8 @@ async def run_ddl(context: DdlContext, node: ast.Statement) -> DdlOutcome:
         owner = find_role(context, node.role or "")
         with context.info.backend.identity.acting_as(context.catalog, owner.id):
             await _fill_schema(context, node.name or owner.name, node.elements)
-    if isinstance(node, ast.CreateExtension) and node.name == CRON.name and context.changed:
-        await extension_scripts.create_members(context, run_ddl)
+    if isinstance(node, ast.CreateExtension) and node.name in SCRIPTED_EXTENSIONS and context.changed:
+        await extension_scripts.create_members(context, node.name, run_ddl)
     if context.cascaded:
         _report_cascades(context)
     catalog = context.catalog if context.changed else None

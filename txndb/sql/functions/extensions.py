@@ -160,6 +160,12 @@ class Extension:
     """The names of the stored members whose contents pg_dump includes."""
     cluster_version: int = 0
     """The first cluster version at which every node has it."""
+    has_script: bool = False
+    """Whether a script in `txndb/sql/ddl/objects`, which has its name, creates members that are stored."""
+    runs_jobs: bool = False
+    """Whether its tables list jobs for the nodes to run. Only one database may then have it, and logical replication
+    leaves the tables out (rule J15).
+    """
 
 
 PLPGSQL: Final = Extension("plpgsql", 13563, ("1.0",), "PL/pgSQL procedural language", is_relocatable=False)
@@ -180,6 +186,8 @@ CRON: Final = _added(
     trusted=False,
     is_relocatable=False,
     dumped_relations=("job", "jobid_seq", "job_run_details", "runid_seq"),
+    has_script=True,
+    runs_jobs=True,
 )
 _AVAILABLE: Final = (
     PLPGSQL,
@@ -274,6 +282,8 @@ _AVAILABLE: Final = (
     ),
 )
 EXTENSIONS: Final = {one.name: one for one in _AVAILABLE}
+SCRIPTED_EXTENSIONS: Final = tuple(extension.name for extension in _AVAILABLE if extension.has_script)
+JOB_RUNNING_EXTENSIONS: Final = tuple(extension.name for extension in _AVAILABLE if extension.runs_jobs)
 EXTENSIONS_BY_ID: Final = {one.id: one for one in _AVAILABLE}
 BUILTINS: Final[tuple[Builtin, ...]] = tuple(
     replace(member, extension=one.name) for one in _AVAILABLE for member in one.members()

@@ -263,8 +263,9 @@ async def start_backup(
     return [backup]
 
 
-async def resume_backup(session: Session, claim: Claim, details: BackupDetails) -> None:
+async def resume_backup(session: Session, claim: Claim) -> None:
     services = session.services
+    details = await services.jobs.read_details(claim.id, BackupDetails)
     archive = await details.open_archive(services, "backup")
     with showing_progress(session, claim, archive.progress):
         await archive.location.read(details.marker)

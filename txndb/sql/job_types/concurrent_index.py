@@ -48,6 +48,11 @@ async def build_indexes(
         await build.run(lock_wait_us)
 
 
+async def resume_builds(session: Session, claim: Claim) -> None:
+    details = await session.services.jobs.read_details(claim.id, IndexBuildDetails)
+    await build_indexes(session, claim, details, session.services.kv.limits.internal_lock_wait_us)
+
+
 class _AlreadyBuiltError(Exception):
     """Another session has finished the index."""
 

@@ -1,8 +1,8 @@
-"""Finds the jobs of pg_cron that are due, and runs them on this node. `JobAdopter` drives it.
+"""Finds the jobs of pg_cron that are due, and runs them on this node. `JobPoller` polls it.
 
 A poll reads the first entries of an index on the jobs' next times, so its cost does not depend on the number of jobs.
 A node polls when the earliest job is due, when cron.job has changed, and when a run of its own has ended. It also polls
-as often as an idle adopter, in case a notification was lost. Nodes race for a due job, and a transaction decides.
+as often as an idle poller, in case a notification was lost. Nodes race for a due job, and a transaction decides.
 
 A poll reads a snapshot, so it waits for no lock. If it finds a backlog, another task writes that to the tables.
 """
@@ -10,16 +10,15 @@ A poll reads a snapshot, so it waits for no lock. If it finds a backlog, another
 from __future__ import annotations
 
 import asyncio
-import traceback
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from functools import partial
 from operator import itemgetter
 from typing import Final
 
 from txndb.encoding.keys import prefix_end
-from txndb.exceptions import TxndbError, best_effort, ignoring_expected_errors, log_if_internal
-from txndb.sql.catalog.store import CRON_INSTALLATIONS, descriptor_key, id_in_key
+from txndb.exceptions import TxndbError, best_effort, log_if_internal
+from txndb.sql.catalog.store import JOB_EXTENSIONS, descriptor_key, id_in_key
 from txndb.sql.job_types import cron_job
 from txndb.sql.job_types.cron_catch_up import CatchUp
 from txndb.sql.job_types.cron_tables import (
@@ -34,7 +33,8 @@ from txndb.sql.job_types.cron_tables import (
     with_tables,
 )
 from txndb.sql.job_types.job_runner import RECORDING_S
-from txndb.sql.jobs.claims import Claim, ClaimLostError
+from txndb.sql.job_types.spec import Poller
+from txndb.sql.jobs.claims import Claim
 from txndb.sql.jobs.cron_backlog import Backlog
 from txndb.sql.jobs.cron_runs import CHANNEL, CronRun, RunFence, read_running
 from txndb.sql.jobs.records import id_key
@@ -80,7 +80,7 @@ async def read_summaries(services: SqlServices, count: int) -> list[tuple[str, J
             await tables.summaries(count - len(summaries)) if await tables.is_installed(extension_id) else []
         )
 
-    pages = services.kv.snapshot().scan(CRON_INSTALLATIONS, prefix_end(CRON_INSTALLATIONS))
+    pages = services.kv.snapshot().scan(JOB_EXTENSIONS, prefix_end(JOB_EXTENSIONS))
     for key, row in [pair async for page in pages for pair in page]:
         async with _scheduler_session(services, id_in_key(row)) as session:
             jobs = await with_tables(session, partial(read, id_in_key(key)), read_only=True)
@@ -91,35 +91,19 @@ async def read_summaries(services: SqlServices, count: int) -> list[tuple[str, J
 class CronScheduler:
     """This node's scheduler for one installation of pg_cron."""
 
-    def __init__(
-        self,
-        services: SqlServices,
-        monotonic_us: Callable[[], int],
-        *,
-        extension_id: int,
-        database_id: int,
-        watch_jobs: Callable[[], None],
-    ) -> None:
-        """`watch_jobs` makes the adopter poll soon, because a run may have lost its node."""
-        self._services = services
-        self._monotonic_us = monotonic_us
+    def __init__(self, poller: Poller, extension_id: int, database_id: int) -> None:
+        self._poller = poller
+        self._services = services = poller.services
+        self._alarm = poller.schedulers_alarm
         self._extension_id = extension_id
         self._database_id = database_id
-        self._watch_jobs = watch_jobs
-        self._busy_poll_us = services.kv.limits.job_claim_us // 5
-        self._idle_poll_us = services.kv.limits.job_claim_us * 3
-        self._next_poll_us = 0
         self._next_clock_check_us = 0
         self._has_checked_zone = False
         """Whether all next times were found to agree with `cron.timezone`, which a restart may have changed."""
         self._launches_jobs = services.settings.get("cron.launch_active_jobs") != "off"
         self._backlog = Backlog(extension_id)
-        self._is_writing_backlog = False
-        self._is_polling = False
-        self._has_run_ended = False
-        """Whether a run of this node has ended since the latest poll began."""
-        self._tasks: dict[int, asyncio.Task[None]] = {}
-        """The runs that this node is executing or trying to start, by the id of their cron job."""
+        self._running: set[int] = set()
+        """The cron jobs whose runs this node is executing or trying to start."""
         services.notifications.begin(database_id, CHANNEL, self)
 
     def close(self) -> None:
@@ -128,34 +112,16 @@ class CronScheduler:
 
     def take(self, notification: Notification) -> None:
         """Note that cron.job has changed."""
-        self._next_poll_us = 0
+        self._alarm.ring_in()
 
-    def on_time(self) -> None:
+    async def poll(self) -> None:
         if self._services.jobs.is_stopping:  # The run would be interrupted, so other nodes take it.
             return
-        if self._next_poll_us <= self._monotonic_us() and not self._is_polling:
-            self._is_polling = True
-            self._has_run_ended = False
-            self._next_poll_us = self._monotonic_us() + self._idle_poll_us
-            self._services.host.spawn(self._poll(), "pg_cron scheduler")
-
-    def _poll_within(self, delay_us: int) -> None:
-        self._next_poll_us = min(self._next_poll_us, self._monotonic_us() + delay_us)
-
-    async def _poll(self) -> None:
-        try:
-            async with _scheduler_session(self._services, self._database_id) as session:
-                with best_effort():
-                    await self._correct_next_times(session)
-                if not await with_tables(session, self._start_due_jobs, read_only=True):
-                    await run_transaction(self._services.kv, self._forget_if_dropped)
-        except TxndbError as error:
-            log_if_internal(error)
-            self._poll_within(self._busy_poll_us)
-        finally:
-            self._is_polling = False
-        if self._has_run_ended:
-            self.on_time()
+        async with _scheduler_session(self._services, self._database_id) as session:
+            with best_effort():
+                await self._correct_next_times(session)
+            if not await with_tables(session, self._start_due_jobs, read_only=True):
+                await run_transaction(self._services.kv, self._forget_if_dropped)
 
     async def _start_due_jobs(self, tables: CronTables) -> bool:
         """Start some of the jobs that are due, and plan the next poll. Return whether the extension exists."""
@@ -163,15 +129,13 @@ class CronScheduler:
             return False
         has_backlog = not await self._backlog.is_empty(tables.block.view)
         if has_backlog:
-            self._poll_within(self._busy_poll_us)
-            if not self._is_writing_backlog:
-                self._is_writing_backlog = True
-                self._services.host.spawn(self._write_backlog(), "pg_cron backlog")
+            self._alarm.ring_in(self._poller.busy_poll_us)
+            self._poller.start(f"the backlog of extension {self._extension_id}", self._write_backlog)
         if not self._launches_jobs:
             return True
         running = await read_running(tables.block.view, self._database_id)
-        room = min(_STARTED_PER_POLL, RUNNING_MAX - len(self._tasks))
-        count = len(running | self._tasks.keys()) + room + 1
+        room = min(_STARTED_PER_POLL, RUNNING_MAX - len(self._running))
+        count = len(running | self._running) + room + 1
         earliest = await (
             self._earliest_after_backlog(tables, count) if has_backlog else tables.earliest(count)
         )
@@ -179,16 +143,16 @@ class CronScheduler:
         for job_id, due_us in earliest:
             self._services.jobs.cron_due_us.setdefault(self._extension_id, due_us)
             delay_us = due_us - self._services.wall_us()
-            self._poll_within(delay_us)
+            self._alarm.ring_in(delay_us)
             if delay_us > 0:
                 break
             if job_id in running:
-                self._watch_jobs()
-            elif room > 0 and job_id not in self._tasks:
+                self._poller.watch_jobs()
+            elif room > 0 and job_id not in self._running:
                 room -= 1
-                self._tasks[job_id] = self._services.host.spawn(
-                    self._run_guarded(job_id), f"cron job {job_id}"
-                )
+                self._running.add(job_id)
+                name = f"cron job {job_id} of extension {self._extension_id}"
+                self._poller.start(name, partial(self._run_and_poll, job_id))
         return True
 
     async def _earliest_after_backlog(self, tables: CronTables, count: int) -> list[tuple[int, int]]:
@@ -203,45 +167,33 @@ class CronScheduler:
         return sorted(times.items(), key=itemgetter(1, 0))[:count]
 
     async def _write_backlog(self) -> None:
-        try:
-            with best_effort():  # The next poll tries again.
-                async with _scheduler_session(self._services, self._database_id) as session:
-                    await CatchUp(session, self._extension_id).write_backlog()
-        finally:
-            self._is_writing_backlog = False
+        with best_effort():  # The next poll tries again.
+            async with _scheduler_session(self._services, self._database_id) as session:
+                await CatchUp(session, self._extension_id).write_backlog()
 
     async def _correct_next_times(self, session: Session) -> None:
-        if self._monotonic_us() < self._next_clock_check_us:
+        if self._services.monotonic_us() < self._next_clock_check_us:
             return
         catch_up = CatchUp(session, self._extension_id)
         self._has_checked_zone |= await catch_up.correct_next_times(checks_zone=not self._has_checked_zone)
-        self._next_clock_check_us = self._monotonic_us() + self._idle_poll_us
+        self._next_clock_check_us = self._services.monotonic_us() + self._poller.idle_poll_us
 
     async def _forget_if_dropped(self, txn: Txn) -> None:
         if await txn.get([descriptor_key(self._extension_id)]) == [None]:
             self._services.jobs.cron_due_us.pop(self._extension_id, None)
             if await self._backlog.clear(txn, _FORGOTTEN_PER_POLL):
-                txn.delete(id_key(CRON_INSTALLATIONS, self._extension_id))
+                txn.delete(id_key(JOB_EXTENSIONS, self._extension_id))
             await txn.commit()
         else:  # This node's catalog is older than the extension.
-            self._poll_within(self._busy_poll_us)
+            self._alarm.ring_in(self._poller.busy_poll_us)
 
-    async def _run_guarded(self, job_id: int) -> None:
-        """Run a job and contain its errors. After one, the next poll tries again, or a node adopts the run."""
-        has_run = False
+    async def _run_and_poll(self, job_id: int) -> None:
+        """Run a job. After an error, the next poll tries again, or a node adopts the run."""
         try:
-            with suppress(ClaimLostError), ignoring_expected_errors():
-                has_run = await self._run(job_id)
-        except Exception:  # noqa: BLE001
-            self._services.statements.log(
-                f"cron job {job_id} failed with an unexpected exception: {traceback.format_exc()}"
-            )
+            if await self._run(job_id):
+                self._alarm.ring()  # Further jobs may be waiting for room, or this one for the end of its run.
         finally:
-            del self._tasks[job_id]
-        if has_run:  # Further jobs may be waiting for room, or this one for the end of its run.
-            self._has_run_ended = True
-            self._poll_within(0)
-            self.on_time()
+            self._running.remove(job_id)
 
     async def _run(self, job_id: int) -> bool:
         """Run a job unless another node is first. Return whether this node has run it."""

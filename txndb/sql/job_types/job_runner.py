@@ -50,7 +50,6 @@ from txndb.sql.jobs.records import (
     put_job,
     read_job,
     revoke_claim,
-    set_status,
     state_key,
 )
 from txndb.sql.session.session import Session
@@ -144,9 +143,7 @@ async def attending(session: Session, claim: Claim) -> AsyncIterator[None]:
             raise
 
         async def cancel() -> None:
-            record = await set_status(
-                services.kv, claim.id, Status.CANCELED, services.wall_us(), reason.message
-            )
+            record = await services.jobs.set_status(claim.id, Status.CANCELED, reason.message)
             if record is not None and record.status is Status.SUCCEEDED:
                 session.notice("WARNING", SqlState.WARNING, f"job {claim.id} has already succeeded")
 
@@ -314,5 +311,5 @@ async def submit(
             raise
         if not detached:
             return await run_or_follow(session, claim, partial(work, claim))
-    services.jobs.poll_soon()
+    services.jobs.alarm.ring()
     return False

@@ -151,7 +151,8 @@ async def start_restore(
     return record.id if detached else chain
 
 
-async def resume_restore(session: Session, claim: Claim, details: RestoreDetails) -> None:
+async def resume_restore(session: Session, claim: Claim) -> None:
+    details = await session.services.jobs.read_details(claim.id, RestoreDetails)
     archive = await details.open_archive(session.services, "restore")
     chain = await archive.chain(await archive.manifest(details.backup))
     await (await _open(session, archive, chain, details)).run_as_job(archive, claim)
@@ -261,7 +262,7 @@ class _RestoreRun:
                 raise
             await self._session.transactions.autocommit(finish)
         if self._details.applies_configuration:
-            self._session.services.jobs.poll_soon()
+            self._session.services.jobs.alarm.ring()
 
     async def _ingest(self, claim: Claim, pages: list[Writes]) -> None:
         at = await claim.fenced_timestamp()

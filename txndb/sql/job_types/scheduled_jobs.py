@@ -38,4 +38,4 @@ async def start_scheduled_job(services: SqlServices, schedule_id: int) -> None:
         await txn.commit()
 
     await run(services.kv, start)
-    services.jobs.poll_soon()
+    services.jobs.alarm.ring()

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import asynccontextmanager
 from typing import Any, Final, Protocol, TypeVar
 
@@ -19,6 +19,7 @@ import msgspec
 from txndb.exceptions import RetryError, TxndbError, best_effort
 from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import Timestamp
+from txndb.resources.duties import Alarm
 from txndb.sql.jobs.records import (
     CLOCKS_APART_US,
     DETAILS_SLOT,
@@ -28,12 +29,15 @@ from txndb.sql.jobs.records import (
     JobType,
     Status,
     end_job,
+    id_key,
     put_job,
     read_active,
     read_job,
+    revoke_claim,
     state_key,
     state_span,
 )
+from txndb.sql.jobs.rules import JobRules
 from txndb.sql.jobs.schedule_health import ScheduleMonitor
 from txndb.txn.api import KV, Txn
 from txndb.txn.run import run
@@ -42,11 +46,11 @@ T = TypeVar("T")
 RENEWALS_PER_CLAIM: Final = 5
 RETRY_DELAY_MAX_US: Final = 60_000_000
 RUNS_MAX: Final = 100
-"""A job fails after this many runs, because it may itself be crashing the nodes that run it.
-
-A subscription is exempt, because it never ends. So is a run of pg_cron, which an adopter only records as failed.
-"""
+"""A job fails after this many runs, because it may itself be crashing the nodes that run it."""
+INSTALLATIONS_CHANNEL: Final = "pg_cron"
+"""The channel, in `NO_DATABASE`, that announces the installation of an extension that runs jobs."""
 _ADOPTION_WAIT_US: Final = 1_000_000
+_OLDEST: Final = Timestamp(1)
 
 
 class ClaimLostError(Exception):
@@ -81,8 +85,10 @@ class JobRegistry:
         self.last_backup_us = math.nan
         """When the last good backup began. It is minus infinity if there is none, and NaN until that is known."""
         self.schedules = ScheduleMonitor()
-        self.poll_soon: Callable[[], None] = lambda: None
-        """A callback that makes the node look soon for jobs to take over and schedules that are due."""
+        self.alarm = Alarm()
+        """Makes the node look for jobs to take over and schedules that are due."""
+        self.rules: Mapping[JobType, JobRules] = {}
+        """The record of each type of job. The node's poller sets this."""
 
     def metrics(self) -> dict[str, float]:
         age_us = self.wall_us() - self.last_backup_us
@@ -127,7 +133,7 @@ class JobRegistry:
             if record is None or not self.is_adoptable(record):
                 return None
             claim: Claim | None = None
-            if record.run < RUNS_MAX or record.type in (JobType.SUBSCRIPTION, JobType.CRON):
+            if record.run < RUNS_MAX or not self.rules[record.type].has_run_limit:
                 claim = self.claim(record)
                 put_job(txn, record)
             else:
@@ -136,18 +142,43 @@ class JobRegistry:
                     f"the job was interrupted {RUNS_MAX} times",
                     record.running_status,
                 )
-                await end_job(txn, record, Status.FAILED, self.wall_us(), error)
+                await self.end(txn, record, Status.FAILED, error)
             await txn.commit()
             self.failed_count += claim is None
             return claim
 
         return await run(self.kv, take)
 
+    async def end(self, txn: Txn, record: JobRecord, status: Status, error: JobError | None = None) -> None:
+        """End a job whose record the transaction has locked."""
+        await end_job(txn, record, self.rules[record.type], status, self.wall_us(), error)
+
+    async def set_status(self, job_id: int, status: Status, reason: str) -> JobRecord | None:
+        """Cancel, pause or resume a job, whichever node runs it, and return its record. A finished job stays as it is.
+
+        The transaction has the highest lock priority. So if the job's final transaction has locked the record and is
+        waiting for something, it is aborted and cannot block this call.
+        """
+
+        async def change(txn: Txn) -> JobRecord | None:
+            record = await read_active(txn, job_id)
+            if record is None or record.status is status:
+                return record
+            if status is Status.CANCELED:
+                await self.end(txn, record, status, JobError(SqlState.QUERY_CANCELED, reason))
+            else:
+                revoke_claim(txn, record, status, self.wall_us())
+            await txn.commit()
+            return record
+
+        changed = await run(self.kv, change, age=(_OLDEST, id_key(b"", job_id)))
+        return changed or await read_job(self.kv.snapshot(), job_id)
+
     def restart(self, job_id: int) -> None:
         """Stop this node's run of a job whose claim was revoked, and look for jobs to take over."""
         if (claim := self.claims.get(job_id)) is not None:
             claim.interrupt()
-        self.poll_soon()
+        self.alarm.ring()
 
     async def read_details(self, job_id: int, kind: type[T]) -> T:
         """Read a job's parameters. Raise `ClaimLostError` if the job has ended."""
@@ -245,12 +276,12 @@ class Claim:
         """Mark the job as succeeded in `txn`, the transaction that makes its result visible, so that both happen
         atomically (rule J2).
         """
-        await end_job(txn, await self.fence(txn), Status.SUCCEEDED, self._registry.wall_us(), None)
+        await self._registry.end(txn, await self.fence(txn), Status.SUCCEEDED)
 
     async def end(self, error: TxndbError | None = None) -> None:
         """End the job as failed with the error, or as succeeded."""
         status, stored = (Status.FAILED, JobError.of(error)) if error else (Status.SUCCEEDED, None)
-        await self.update(lambda txn, record: end_job(txn, record, status, record.modified_us, stored))
+        await self.update(lambda txn, record: self._registry.end(txn, record, status, stored))
         self._registry.failed_count += error is not None
 
     async def release(self, error: TxndbError | None = None) -> None:
@@ -267,7 +298,7 @@ class Claim:
 
         with best_effort(ClaimLostError):  # the claim also expires
             await self.update(clear)
-        self._registry.poll_soon()
+        self._registry.alarm.ring()
 
     # --- renewal
 

@@ -1,6 +1,6 @@
 """The keys that tie the jobs of pg_cron, which are rows of its tables, to the job records of their runs.
 
-    CRON_INSTALLATIONS + extension id        the id of a database that has the extension, or had it
+    JOB_EXTENSIONS + extension id            the id of a database that has the extension, or had it
     RUNNING + database id + cron job id      the id of the job record of the run that is in progress
 
 A run's key is written with its record and deleted with it. It keeps the next run from starting (rule J12), and fences
@@ -22,7 +22,7 @@ from txndb.sql.jobs.records import id_key
 from txndb.txn.api import ReadView, Txn
 
 CHANNEL: Final = "pg_cron"
-"""The channel that announces changes of cron.job in its database, and new installations in `NO_DATABASE`."""
+"""The channel that announces changes of cron.job in its database."""
 _RUNNING: Final = JOBS + b"\x06"
 
 

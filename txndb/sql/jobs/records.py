@@ -24,10 +24,9 @@ import msgspec
 from txndb.encoding.keys import prefix_end
 from txndb.encoding.locations import IndexLocation
 from txndb.exceptions import SqlError, TxndbError, sql_error
-from txndb.exceptions.sqlstate import SqlState
-from txndb.primitives.ids import Timestamp
 from txndb.sql.backup.protected_timestamps import job_protected_timestamp_key
 from txndb.sql.catalog.store import JOBS, garbage_key, take_block
+from txndb.sql.jobs.rules import JobRules
 from txndb.txn.api import KV, Lock, ReadView, Txn
 from txndb.txn.run import run
 
@@ -53,10 +52,11 @@ TEXT_CHARS_MAX: Final = 2000
 records.
 """
 _PRUNED_MAX: Final = 100
-_OLDEST: Final = Timestamp(1)
 
 
 class JobType(enum.StrEnum):
+    """The name under which a type of job is stored and shown."""
+
     BACKUP = "BACKUP"
     CRON = "CRON"
     RESTORE = "RESTORE"
@@ -233,14 +233,16 @@ def mark_garbage(txn: Txn, indexes: Sequence[IndexLocation]) -> None:
         txn.put(garbage_key(index), b"\x01")
 
 
-async def end_job(txn: Txn, record: JobRecord, status: Status, now_us: int, error: JobError | None) -> None:
+async def end_job(
+    txn: Txn, record: JobRecord, rules: JobRules, status: Status, now_us: int, error: JobError | None
+) -> None:
     """End a job whose record the transaction has locked."""
     async for page in txn.scan(*state_span(record.id, GARBAGE_SLOT)):
         for key, row in page:
             if key == state_key(record.id, GARBAGE_SLOT) and status is not Status.SUCCEEDED:
                 mark_garbage(txn, msgspec.msgpack.decode(row, type=list[IndexLocation]))
             txn.delete(key)
-    if record.type is JobType.BACKUP:
+    if rules.protects_timestamp:
         txn.delete(job_protected_timestamp_key(record.id))
     txn.delete(id_key(ACTIVE_JOBS, record.id))
     record.status = status
@@ -249,7 +251,7 @@ async def end_job(txn: Txn, record: JobRecord, status: Status, now_us: int, erro
     record.modified_us = record.finished_us = now_us
     if status is Status.SUCCEEDED:
         record.fraction = 1.0
-    if record.type is not JobType.CRON:  # Such runs are many, and cron.job_run_details has their history.
+    if rules.keeps_record:
         put_job(txn, record)
 
 
@@ -260,25 +262,3 @@ def revoke_claim(txn: Txn, record: JobRecord, status: Status, now_us: int) -> No
     record.running_status = ""
     record.node = record.expires_us = 0
     put_job(txn, record)
-
-
-async def set_status(kv: KV, job_id: int, status: Status, now_us: int, reason: str) -> JobRecord | None:
-    """Cancel, pause or resume a job, whichever node runs it, and return its record. A finished job stays as it is.
-
-    The transaction has the highest lock priority. So if the job's final transaction has locked the record and is
-    waiting for something, it is aborted and cannot block this call.
-    """
-
-    async def change(txn: Txn) -> JobRecord | None:
-        record = await read_active(txn, job_id)
-        if record is None or record.status is status:
-            return record
-        if status is Status.CANCELED:
-            await end_job(txn, record, status, now_us, JobError(SqlState.QUERY_CANCELED, reason))
-        else:
-            revoke_claim(txn, record, status, now_us)
-        await txn.commit()
-        return record
-
-    changed = await run(kv, change, age=(_OLDEST, id_key(b"", job_id)))
-    return changed or await read_job(kv.snapshot(), job_id)

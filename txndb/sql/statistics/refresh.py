@@ -4,23 +4,22 @@ A node looks at the tables that it has written, altered, or planned without know
 one that is new, truncated or rewritten, and analyzes one that has changed enough. A node without such tables sends no
 request at all.
 
-The node calls `Refresher.on_time` about once a second, which starts a round of this work if there is any.
-
 Invariants:
-1. At most one round runs at a time.
-2. Over time, counting and analyzing take at most `SHARE` of the node's time. Beside a busy workload, each analysis that
+1. Over time, counting and analyzing take at most `SHARE` of the node's time. Beside a busy workload, each analysis that
    only renews statistics is also followed by a pause that keeps this share.
-3. Before a node analyzes a large table, it reserves the table in the stored statistics, so that no other node does the
+2. Before a node analyzes a large table, it reserves the table in the stored statistics, so that no other node does the
    same.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
-from typing import Any, Final, NamedTuple, Protocol
+from collections.abc import Callable
+from typing import Final, NamedTuple
 
-from txndb.exceptions import InternalError, TxndbError
+from txndb.exceptions import TxndbError, UnavailableError
+from txndb.resources.duties import Run
+from txndb.resources.pacer import Pacer, Times
 from txndb.resources.scheduler import Scheduler
 from txndb.sql.catalog.descriptors import TableDesc, holds_index_expression
 from txndb.sql.catalog.inheritance import ancestors_of, storage_tables_of
@@ -57,14 +56,6 @@ SCAN_COUNTS_MIN: Final = 1000
 """A node looks for the scan counts of dropped objects when it has this many more than twice those that it last kept."""
 
 
-class RefreshHost(Protocol):
-    """The interface to the node on which the background statistics refresh runs."""
-
-    @property
-    def node(self) -> int: ...
-    def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]: ...
-
-
 class _Postponed(NamedTuple):
     """A table that is due for analysis at `until_us`. With `may_hurry` it is due as soon as a bulk load has ended."""
 
@@ -78,9 +69,8 @@ class Refresher:
     def __init__(
         self,
         service: StatisticsService,
-        host: RefreshHost,
-        monotonic_us: Callable[[], int],
-        log: Callable[[str], None],
+        node_id: Callable[[], int],
+        time: Times,
         target: int,
         scheduler: Scheduler,
         scans: ScanCounts,
@@ -89,17 +79,16 @@ class Refresher:
         """Whether another node may have stored statistics that this one lacks."""
         self._service = service
         self._cache = service.cache
-        self._host = host
-        self._now_us = monotonic_us
-        self._log = log
+        self._node_id = node_id
+        self._now_us = time.monotonic_us
         self._target = target
         self._scheduler = scheduler
         self._scans = scans
         self._scans_kept = 0
-        self._running = self._has_started = False
-        self._retry_us = self._catalog_version = 0
-        self._credit_us = float(CREDIT_US_MAX)
-        self._credited_us = monotonic_us()
+        self._has_started = False
+        self._catalog_version = 0
+        self._pacer = Pacer(time, SHARE, CREDIT_US_MAX)
+        self._looked_us = time.monotonic_us()
         self._foreground_us = 0
         self._is_node_busy = False
         self._pause_until_us = 0
@@ -108,24 +97,19 @@ class Refresher:
         self._thresholds: dict[int, float] = {}
         self._postponed: dict[int, _Postponed] = {}
 
-    def on_time(self) -> None:
-        """Start a background round of storing, counting and analyzing, if there is work and none is running. Called
-        about once a second.
-        """
+    def refresh(self) -> Run | None:
+        """Store, count and analyze, if there is anything to do."""
         now_us = self._now_us()
-        if self._running or now_us < self._retry_us:
-            return
-        self._credit_us = min(CREDIT_US_MAX, self._credit_us + SHARE * (now_us - self._credited_us))
         foreground_us = self._scheduler.foreground_us()
-        self._is_node_busy = foreground_us - self._foreground_us > BUSY_SHARE * (now_us - self._credited_us)
+        self._is_node_busy = foreground_us - self._foreground_us > BUSY_SHARE * (now_us - self._looked_us)
         self._foreground_us = foreground_us
-        self._credited_us = now_us
+        self._looked_us = now_us
         to_store = [table_id for table_id in self._cache.pending if self._is_worth_storing(table_id, now_us)]
         self._cache.to_examine.update(dict.fromkeys(self._maybe_due(now_us)))
-        has_work = self._cache.to_examine and self._credit_us > 0
+        has_work = self._cache.to_examine and self._pacer.allows_step
         if has_work or self._has_many_scan_counts or to_store or self._cache.storing or self.is_behind:
-            self._running = True
-            self._host.spawn(self._run(to_store), "statistics")
+            return self._run(to_store)
+        return None
 
     def _is_worth_storing(self, table_id: int, now_us: int) -> bool:
         if now_us >= self._stored_us.get(table_id, -STORE_US) + STORE_US:
@@ -153,12 +137,9 @@ class Refresher:
     async def _run(self, to_store: list[int]) -> None:
         try:
             await self._round(to_store)
-        except TxndbError as error:  # the cluster is unavailable, and all work is still queued
-            if isinstance(error, InternalError):
-                self._log(f"refreshing the statistics has failed with an internal error: {error.message}")
-            self.is_behind, self._retry_us = True, self._now_us() + RETRY_US
-        finally:
-            self._running = False
+        except TxndbError:  # All work is still queued.
+            self.is_behind = True
+            raise
 
     async def _round(self, to_store: list[int]) -> None:
         service = self._service
@@ -183,7 +164,7 @@ class Refresher:
         await self._forget([key for key in (*examined, *known) if catalog.by_id(key) is None])
         self._catalog_version = catalog.version
         for table_id in examined:
-            if self._credit_us > 0 and cache.to_examine.pop(table_id, False) is None:
+            if self._pacer.allows_step and cache.to_examine.pop(table_id, False) is None:
                 await self._examine_within_budget(table_id)
 
     @property
@@ -214,13 +195,12 @@ class Refresher:
         try:
             await self._scheduler.in_background(lambda: self._examine(table_id))
         except Exception as error:  # noqa: BLE001 - statistics are no reason to stop the node
-            self._log(f"refreshing the statistics of table {table_id} has failed: {type(error).__name__}")
             # The time may have been spent waiting for one range, so postpone only this table.
             wait_us = max(INTERVAL_US_MAX, round((self._now_us() - began_us) / SHARE))
             self._postponed[table_id] = _Postponed(self._now_us() + wait_us, may_hurry=False)
-            self._retry_us = self._now_us() + RETRY_US
-        else:
-            self._credit_us -= self._now_us() - began_us
+            # The error's own message could quote a row.
+            raise UnavailableError(f"table {table_id} was not analyzed: {type(error).__name__}") from None
+        self._pacer.charge(self._now_us() - began_us)
         await asyncio.sleep(0)
 
     async def _examine(self, table_id: int) -> None:
@@ -304,7 +284,7 @@ class Refresher:
         if summary.rows < BULK_ROWS:  # the claim would cost as much as the analysis
             return True
         claim = Claimed(
-            self._host.node, now_us, now_us + CLAIM_US + CLAIM_US_PER_ROW * summary.rows, summary.analyses
+            self._node_id(), now_us, now_us + CLAIM_US + CLAIM_US_PER_ROW * summary.rows, summary.analyses
         )
         if claim.applied_to(summary) is not summary:
             self._cache.add(table.id, claim)

@@ -296,7 +296,6 @@ class Store:
         self.node_heartbeats.send_due()
         self.flush_loop.tick()
         self.wake_queue.on_tick()
-        self.ingest_writer.on_tick()
 
     def on_peer_silent(self, peer: NodeId) -> None:
         """Let the ranges that a silent peer leads elect other leaders."""

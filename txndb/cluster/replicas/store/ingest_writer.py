@@ -65,7 +65,6 @@ class IngestWriter:
         """Contains at least the replicas that have pending ingests."""
         self._running: set[IngestQueue] = set()
         self._file_turn = asyncio.Lock()
-        self._checked_us = 0
         self.behind: set[Slot] = set()
         """The replicas that get ingests faster than they store them."""
         self.file_count = 0
@@ -85,11 +84,8 @@ class IngestWriter:
                 self._owner.spawn(self._store_queue(slot, state, queue), f"ingest r{state.range_id}")
         pending.changed.clear()
 
-    def on_tick(self) -> None:
-        """Once a second, hurry the ingests that have waited too long or keep too much of the log."""
-        if not self._states or (now_us := self._env.time.monotonic_us()) < self._checked_us + 1_000_000:
-            return
-        self._checked_us = now_us
+    def hurry_overdue(self) -> None:
+        """Hurry the ingests that have waited too long or keep too much of the log. Called once a second."""
         self.behind.clear()
         for slot, state in list(self._states.items()):
             pending = state.pending_ingests

@@ -25,25 +25,26 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.functions.extensions import CRON
+from txndb.sql.functions.extensions import JOB_RUNNING_EXTENSIONS, SCRIPTED_EXTENSIONS
 from txndb.sql.parse import ast, parse
 
 
-def read_script() -> Sequence[ast.Statement]:
-    return parse(files(__package__).joinpath(f"{CRON.name}.sql").read_text("utf-8"))
+def read_script(name: str) -> Sequence[ast.Statement]:
+    return parse(files(__package__).joinpath(f"{name}.sql").read_text("utf-8"))
 
 
 async def create_members(
-    c: DdlContext, run_statement: Callable[[DdlContext, ast.Statement], Awaitable[object]]
+    c: DdlContext, name: str, run_statement: Callable[[DdlContext, ast.Statement], Awaitable[object]]
 ) -> None:
-    """Run the script of pg_cron, which the statement has just installed."""
+    """Run the script of an extension that the statement has just installed."""
     info = c.info
     before = c.catalog
-    _check_only_installation(c)
+    if name in JOB_RUNNING_EXTENSIONS:
+        _check_only_installation(c, name)
     with info.backend.identity.acting_as(c.catalog, ROOT_ROLE_ID):
         c.info = replace(info, search_path=("pg_catalog",))
         try:
-            for node in read_script():
+            for node in read_script(name):
                 await run_statement(c, node)
         except BaseException as error:
             if hasattr(error, "position"):
@@ -51,7 +52,7 @@ async def create_members(
             raise
         finally:
             c.info = info
-    extension = c.catalog.extension(info.database_id, CRON.name)
+    extension = c.catalog.extension(info.database_id, name)
     assert extension is not None
     member_ids = sorted(new.id for old, new in c.changes_since(before) if new is not None and old is None)
     initial_acls = tuple(_initial_acl(c.catalog.descriptors[member_id]) for member_id in member_ids)
@@ -64,13 +65,13 @@ def _initial_acl(member: Descriptor) -> Acl | None:
     return acl and tuple(item for item in acl if item.grantee_id in (PUBLIC, ROOT_ROLE_ID))
 
 
-def _check_only_installation(c: DdlContext) -> None:
+def _check_only_installation(c: DdlContext, name: str) -> None:
     """Refuse a second installation, in which a loaded dump would run the jobs of its source again (rule J15)."""
     for database in c.catalog.databases():
-        if database.id != c.info.database_id and c.catalog.extension(database.id, CRON.name):
+        if database.id != c.info.database_id and c.catalog.extension(database.id, name):
             raise sql_error(
                 SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
-                f'extension "{CRON.name}" is already installed in database "{database.name}"',
+                f'extension "{name}" is already installed in database "{database.name}"',
                 hint="Call cron.schedule_in_database there, or drop the extension there first.",
             )
 
@@ -79,9 +80,12 @@ def check_members_stay(c: DdlContext, before: Catalog) -> None:
     """Raise an error if the statement has dropped or restructured a member of an extension that remains, or has made
     one the cause of a foreign key's action.
     """
-    extension = c.catalog.tracking(None).extension(c.info.database_id, CRON.name)
-    if extension is None:
-        return
+    for name in SCRIPTED_EXTENSIONS:
+        if (extension := c.catalog.tracking(None).extension(c.info.database_id, name)) is not None:
+            _check_members_of(extension, c, before)
+
+
+def _check_members_of(extension: ExtensionDesc, c: DdlContext, before: Catalog) -> None:
     for member_id in extension.member_ids:
         old = before.descriptors.get(member_id)
         new = c.catalog.descriptors.get(member_id)

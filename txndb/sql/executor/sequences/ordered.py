@@ -60,7 +60,7 @@ class OrderedSequences:
     async def next_values(self, draw: Draw) -> range:
         return await self.request(draw)
 
-    def on_time(self) -> None:
+    def expire_hints(self) -> None:
         oldest_us = self._cache.monotonic_us() - HINT_US
         self._hints = {key: hint for key, hint in self._hints.items() if hint.asked_us > oldest_us}
 

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
 
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.sequences.cache import SequenceCache
-
-SWEEP_EVERY_US: Final = 10_000_000
 
 
 class BlockSweeper:
@@ -24,13 +21,8 @@ class BlockSweeper:
         self._open_transactions = open_transactions
         self._missing: set[int] = set()
         self._awaited: set[bytes] = set()
-        self._due_us = 0
 
-    def on_time(self, catalog: Catalog | None) -> None:
-        now_us = self._cache.monotonic_us()
-        if catalog is None or now_us < self._due_us:
-            return
-        self._due_us = now_us + SWEEP_EVERY_US
+    def sweep(self, catalog: Catalog) -> None:
         missing = set(self._cache.sequence_ids()).difference(
             sequence.storage_id
             for sequence in catalog.descriptors.values()

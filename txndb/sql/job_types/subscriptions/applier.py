@@ -29,7 +29,7 @@ from txndb.exceptions import (
     UnavailableError,
 )
 from txndb.sql.catalog.descriptors import TableDesc
-from txndb.sql.catalog.publications import belongs_to_pg_cron, publications_of
+from txndb.sql.catalog.publications import lists_jobs, publications_of
 from txndb.sql.job_types.subscriptions.ownership import as_owner, run_deferred_as_owners
 from txndb.sql.job_types.subscriptions.tables import find_target, fires_row_triggers, with_partitions
 from txndb.sql.job_types.subscriptions.target import Target
@@ -107,7 +107,7 @@ class _Destination(msgspec.Struct):
     member: Member | None
     may_combine: bool
     is_left_out: bool
-    """Whether its changes are never applied. That holds for pg_cron, whose jobs would run on both sides."""
+    """Whether its changes are never applied. That holds for a table of jobs, which would run on both sides."""
     target: Target | None = None
 
 
@@ -170,7 +170,7 @@ class Attempt:
         may_combine = not (
             fires_row_triggers(tables) or any(publications_of(catalog, part) for part in tables)
         )
-        is_left_out = belongs_to_pg_cron(catalog, table)
+        is_left_out = lists_jobs(catalog, table)
         member = None if is_left_out else self._members.get(table.id)
         self._destinations[relation] = _Destination(table, member, may_combine, is_left_out)
         return self._destinations[relation]

@@ -12,11 +12,11 @@ from msgspec.structs import replace
 from txndb.exceptions import SqlError, sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import SubscriptionDesc
-from txndb.sql.catalog.publications import belongs_to_pg_cron
+from txndb.sql.catalog.publications import lists_jobs
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.job_types.job_runner import new_record, owner_of
 from txndb.sql.job_types.subscriptions.tables import check_empty, find_target
-from txndb.sql.jobs.records import JobType, Status, end_job, read_active, revoke_claim
+from txndb.sql.jobs.records import JobType, Status, read_active, revoke_claim
 from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
@@ -84,7 +84,7 @@ async def remove(session: Session, subscription: SubscriptionDesc, c: DdlContext
     check_unchanged(c, subscription)
     if (record := await read_active(c.txn, subscription.job_number)) is not None:
         await JobState(record.id).discard_staged(c.txn)
-        await end_job(c.txn, record, Status.SUCCEEDED, session.services.wall_us(), None)
+        await session.services.jobs.end(c.txn, record, Status.SUCCEEDED)
     c.apply([], [subscription.id])
 
 
@@ -108,7 +108,7 @@ async def set_members(
     remaining = await state.read_members(c.txn)
     for schema_name, name in names:
         table = find_target(c.catalog, subscription.database_id, schema_name, name)
-        if not belongs_to_pg_cron(c.catalog, table) and remaining.pop(table.id, None) is None:
+        if not lists_jobs(c.catalog, table) and remaining.pop(table.id, None) is None:
             if copy_data:
                 await check_empty(c.txn.unlocked_view(), c.catalog, table)
             state.put(c.txn, Member(table.id, needs_copy=copy_data))

@@ -25,7 +25,7 @@ from txndb.exceptions import InternalError, TxndbError, best_effort, log_if_inte
 from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import SubscriptionDesc, TableDesc
-from txndb.sql.catalog.publications import belongs_to_pg_cron
+from txndb.sql.catalog.publications import lists_jobs
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.job_types.subscriptions.applier import Applier, is_transient
 from txndb.sql.job_types.subscriptions.definition import connected, other_system, run_ddl_step, store
@@ -35,6 +35,7 @@ from txndb.sql.jobs.claims import Claim, ClaimLostError
 from txndb.sql.jobs.records import JobError
 from txndb.sql.session.guard import CANCEL_AGAIN_S
 from txndb.sql.session.session import Session
+from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.subscriptions.publisher import ColumnName, Publisher
 from txndb.sql.subscriptions.receiver import FEEDBACK_S, Receiver
 from txndb.sql.subscriptions.state import Checkpoint, Failure, Member, Progress, Report, Secrets
@@ -83,6 +84,18 @@ def _cancel_until_done(task: asyncio.Task[None]) -> None:
         if not task.cancelling():
             task.cancel()
         task.get_loop().call_later(CANCEL_AGAIN_S, _cancel_until_done, task)
+
+
+async def run_subscription(services: SqlServices, claim: Claim) -> None:
+    services.statements.log(f"this node took over subscription job {claim.id}, starting run {claim.run}")
+    session = await services.startup.open_maintenance_session(
+        services, f"job {claim.id}", database_id=claim.record.owner.database_id
+    )
+    session.backend_status.query = claim.record.description
+    try:
+        await Worker(session, claim).run()
+    finally:
+        await session.close()
 
 
 class Worker:
@@ -215,7 +228,7 @@ class Worker:
         async with self._session.context.using_newest_catalog(None) as tracking:
             catalog = tracking.tracking(None)
         table = catalog.by_id(table_id)
-        if not isinstance(table, TableDesc) or belongs_to_pg_cron(catalog, table):
+        if not isinstance(table, TableDesc) or lists_jobs(catalog, table):
             return
         report = self._report
         self._copying = f"{schema_name_of(catalog, table)}.{table.name}"

@@ -36,8 +36,8 @@ from txndb.sql.catalog.virtual import EndsWithTransaction
 from txndb.sql.executor.deferred import Deferred, Mark
 from txndb.sql.executor.key_changes import KeyChanges
 from txndb.sql.executor.read_committed import StatementView
-from txndb.sql.functions.extensions import CRON
-from txndb.sql.jobs.cron_runs import CHANNEL
+from txndb.sql.functions.extensions import JOB_RUNNING_EXTENSIONS
+from txndb.sql.jobs.claims import INSTALLATIONS_CHANNEL
 from txndb.sql.session.advisory.table import CommitDeadline, SessionLease
 from txndb.sql.session.blocks.block_state import BlockState, ReadMode
 from txndb.sql.session.blocks.catalog_use import CatalogUse
@@ -487,13 +487,13 @@ class Block:
             await self._split_buckets()
 
     def _wake_jobs(self) -> None:
-        """Make the jobs of changed subscriptions and of a new pg_cron react now, instead of at the next poll."""
+        """Make the jobs of changed subscriptions and of new extensions react now, instead of at the next poll."""
         for before, after in self.catalog_use.changes():
             revision = before.revision if isinstance(before, SubscriptionDesc) else 0
             if isinstance(after, SubscriptionDesc) and after.revision != revision:
                 self.services.jobs.restart(after.job_number)
-            elif isinstance(after, ExtensionDesc) and after.name == CRON.name:
-                self.services.notifications.send(NO_DATABASE, [Notification(0, CHANNEL, "")])
+            elif isinstance(after, ExtensionDesc) and after.name in JOB_RUNNING_EXTENSIONS:
+                self.services.notifications.send(NO_DATABASE, [Notification(0, INSTALLATIONS_CHANNEL, "")])
 
     async def end_snapshot(self) -> None:
         """End the snapshot of a single query that has succeeded. It has nothing to commit."""

@@ -206,6 +206,7 @@ class SqlServices:
         self.kv = kv
         self.leases = leases
         self.wall_us = wall_us
+        self.monotonic_us = monotonic_us
         self.started_us = wall_us()
         self.configuration_files = ConfigurationFiles(self.started_us)
         self.random = random

@@ -1,0 +1,49 @@
+"""The record of each type of job. Code that treats the types differently reads these records, and tests for no type.
+
+The lambdas let an embedded database put off importing a type's module. A layer above SQL adds the records of its own
+types when it creates the `JobPoller`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from txndb.sql.job_types import backup_job, concurrent_index, cron_scheduler, restore_job
+from txndb.sql.job_types.spec import JobSpec, resuming
+from txndb.sql.job_types.subscriptions import worker
+from txndb.sql.jobs.records import JobType
+from txndb.sql.jobs.rules import Refusal
+
+JOB_SPECS: Final = {
+    JobType.BACKUP: JobSpec(
+        run=resuming(lambda session, claim: backup_job.resume_backup(session, claim)),
+        needs_location=True,
+        protects_timestamp=True,
+    ),
+    JobType.RESTORE: JobSpec(
+        run=resuming(lambda session, claim: restore_job.resume_restore(session, claim)),
+        needs_location=True,
+        survives_data_loss=False,
+    ),
+    JobType.SCHEMA_CHANGE: JobSpec(
+        run=resuming(lambda session, claim: concurrent_index.resume_builds(session, claim)),
+        needs_superuser=False,
+    ),
+    JobType.SUBSCRIPTION: JobSpec(
+        run=lambda services, claim: worker.run_subscription(services, claim),
+        counts_as_load=False,
+        has_run_limit=False,  # It never ends.
+        control_refusal=Refusal("belongs to a subscription", "Use ALTER SUBSCRIPTION or DROP SUBSCRIPTION."),
+    ),
+    JobType.CRON: JobSpec(
+        run=lambda services, claim: cron_scheduler.end_interrupted_run(services, claim),
+        open_scheduler=lambda *installation: cron_scheduler.CronScheduler(*installation),
+        counts_as_load=False,
+        has_run_limit=False,
+        keeps_record=False,  # The runs are many, and cron.job_run_details has their history.
+        control_refusal=Refusal(
+            "is a run of pg_cron", "Call pg_cancel_backend with its job_pid from cron.job_run_details."
+        ),
+        wait_refusal=Refusal("is a run of pg_cron", "Its outcome will be in cron.job_run_details."),
+    ),
+}
