@@ -4,10 +4,11 @@ import pytest
 from msgspec.structs import replace
 
 from tests.support.cluster.disk_space import set_free_space
+from tests.support.cluster.duties import set_period
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.cluster.placement_world import PlaceWorld
 from tests.support.replication.consumer import CREATE_SLOT, changes, error_of
-from txndb.cluster.feed import monitor, slot_monitor
+from txndb.cluster.feed import slot_monitor
 from txndb.cluster.sql.layer import SqlNode
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sql.replication.sorting import SortedChanges
@@ -18,7 +19,7 @@ STATUS = "SELECT wal_status FROM pg_replication_slots"
 
 @pytest.fixture
 def world(monkeypatch):
-    monkeypatch.setattr(monitor, "CHECK_INTERVAL_US", 1_000_000)
+    set_period(monkeypatch, 1, "replication slots", "subscriptions")
     monkeypatch.setattr(slot_monitor, "NOTICE_US", 4_000_000)
     monkeypatch.setattr(slot_monitor, "ORPHAN_US", 2_000_000)
     made = LeaseWorld()

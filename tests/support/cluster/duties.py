@@ -1,12 +1,20 @@
-"""Lets a test switch off some of the nodes' periodic work."""
+"""Lets a test change the periods of the duties of the nodes that it starts afterwards."""
 
 from txndb.cluster import node
 
+NEVER_S = 10**9
+
+
+def set_period(monkeypatch, every_s, *names):
+    table = node.duty_table
+
+    def changed(*parts):
+        duties = table(*parts)
+        assert set(names) <= {duty.name for duty in duties}
+        return [duty._replace(every_s=every_s, alarm=None) if duty.name in names else duty for duty in duties]
+
+    monkeypatch.setattr(node, "duty_table", changed)
+
 
 def without_garbage_collection(monkeypatch):
-    """Keep the nodes that start from now on from collecting garbage by themselves."""
-    table = node.duty_table
-    left_out = ("old versions", "dropped tables")
-    monkeypatch.setattr(
-        node, "duty_table", lambda *parts: [duty for duty in table(*parts) if duty.name not in left_out]
-    )
+    set_period(monkeypatch, NEVER_S, "old versions", "dropped tables")

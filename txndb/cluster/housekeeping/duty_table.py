@@ -152,7 +152,13 @@ def duty_table(
             is_optional=True,
             is_needed=lambda: sql.is_started and sql.collations.has_work(),
         ),
-        Duty("ICU libraries", 60, sql.collations.ask_peers, is_needed=sql.collations.is_icu_used),
+        Duty(
+            "ICU libraries",
+            60,
+            sql.collations.ask_peers,
+            runs_at_start=True,
+            is_needed=sql.collations.is_icu_used,
+        ),
         Duty(
             "upgrade",
             15,
