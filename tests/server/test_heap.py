@@ -21,15 +21,13 @@ def test_free_heap_memory_is_released_only_after_resident_size_grows_by_the_thre
     sizes = iter([100, 150, 100 + heap.GROWTH_BYTES, 120, 130, 99 + heap.GROWTH_BYTES])
     trimmed: list[int] = []
 
-    async def run() -> None:
-        monkeypatch.setattr(heap, "TRIM_INTERVAL_S", interval_s)
-        monkeypatch.setattr(heap, "CHECK_INTERVAL_S", 0)
-        monkeypatch.setattr(heap, "resident_bytes", lambda: next(sizes))
-        monkeypatch.setattr(heap, "heap_trimmer", lambda: lambda: trimmed.append(0))
-        with pytest.raises(RuntimeError):  # raised when `sizes` is exhausted
-            await heap.trim_heap(memory_bytes)
-
-    asyncio.run(run())
+    monkeypatch.setattr(heap, "TRIM_INTERVAL_S", interval_s)
+    monkeypatch.setattr(heap, "resident_bytes", lambda: next(sizes))
+    monkeypatch.setattr(heap, "heap_trimmer", lambda: lambda: trimmed.append(0))
+    keeper = heap.HeapKeeper(memory_bytes)
+    for _ in range(4):
+        if run := keeper.trim_if_due():
+            asyncio.run(run)
     assert trimmed == [0]
 
 
@@ -37,24 +35,18 @@ def test_resident_bytes_reports_a_plausible_size() -> None:
     assert heap.resident_bytes() > 10_000_000
 
 
-def test_cycles_of_the_oldest_generation_are_collected_once_the_heap_has_stayed_larger(monkeypatch) -> None:
+def test_cycles_of_the_oldest_generation_are_collected_once_the_heap_has_stayed_larger() -> None:
     class Plan:
         pass
 
-    async def scenario() -> None:
-        plan = Plan()
-        plan.cycle = plan
-        reference = weakref.ref(plan)
-        gc.collect()
-        collector = asyncio.create_task(heap.collect_old_garbage())
-        await asyncio.sleep(0)
-        plan.rows = [float(number) for number in range(sys.getallocatedblocks() // 3)]
-        del plan
-        for _ in range(heap.GROWN_SAMPLES):
-            assert reference() is not None
-            await asyncio.sleep(0)
-        collector.cancel()
-        assert reference() is None
-
-    monkeypatch.setattr(heap, "SAMPLE_INTERVAL_S", 0)
-    asyncio.run(scenario())
+    plan = Plan()
+    plan.cycle = plan
+    reference = weakref.ref(plan)
+    gc.collect()
+    keeper = heap.HeapKeeper(1 << 40)
+    plan.rows = [float(number) for number in range(sys.getallocatedblocks() // 3)]
+    del plan
+    for _ in range(heap.GROWN_SAMPLES):
+        assert reference() is not None
+        keeper.collect_old_garbage()
+    assert reference() is None

@@ -80,7 +80,7 @@ class DutyState:
         self.duty = duty
         self._duties = duties
         self._period_us = round(duty.every_s * 1e6)
-        self.due_us = duties.monotonic_us() + (ROUND_US if duty.runs_at_start else self._period_us)
+        self.due_us = duties.round_us + (ROUND_US if duty.runs_at_start else self._period_us)
         self.is_running = False
         self._is_called_for = False
         """Whether an alarm has rung since the latest run began."""
@@ -162,19 +162,23 @@ class Duties:
         self.log = log
         self.states: list[DutyState] = []
         self._started_us = 0
-        self._round_us = 0
+        self.round_us = 0
         """When the latest round began."""
         self._due_us = 0
         """No duty is due before this time."""
         self._context = copy_context()
 
     def start(self, table: Iterable[Duty]) -> None:
-        self._started_us = self._round_us = self.monotonic_us()
+        self._started_us = self.round_us = self.monotonic_us()
         self._context = copy_context()
-        self.states = [DutyState(duty, self) for duty in table]
-        for state in self.states:
-            if state.duty.alarm is not None:
-                state.duty.alarm.states.append(state)
+        self.add(table)
+
+    def add(self, table: Iterable[Duty]) -> None:
+        """Add duties, as a server does for its process. They keep step with the rounds."""
+        for duty in table:
+            self.states.append(state := DutyState(duty, self))
+            if duty.alarm is not None:
+                duty.alarm.states.append(state)
 
     def stop(self) -> None:
         """Begin no further run."""
@@ -186,9 +190,9 @@ class Duties:
         until_us = now_us + EARLY_US
         if until_us < self._due_us:
             return
-        if until_us >= self._round_us + ROUND_US:
-            self._round_us = now_us
-        self._due_us = self._round_us + ROUND_US
+        if until_us >= self.round_us + ROUND_US:
+            self.round_us = now_us
+        self._due_us = self.round_us + ROUND_US
         for state in self.states:
             if state.due_us <= until_us:
                 state.run(now_us)
@@ -203,8 +207,8 @@ class Duties:
 
     def plan_round(self, delay_us: int) -> int:
         """Return the time of the first round after a delay."""
-        round_count = (self.monotonic_us() + max(delay_us, 0) - self._round_us) // ROUND_US + 1
-        return self._round_us + round_count * ROUND_US
+        round_count = (self.monotonic_us() + max(delay_us, 0) - self.round_us) // ROUND_US + 1
+        return self.round_us + round_count * ROUND_US
 
     def call_soon(self, callback: Callable[[], None]) -> None:
         """Call back outside the context of the session that has rung an alarm, unless the node has stopped."""

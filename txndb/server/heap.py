@@ -9,9 +9,11 @@ from __future__ import annotations
 import asyncio
 import gc
 import sys
+from collections.abc import Callable
 from typing import Final
 
 from txndb.host.platform import heap_trimmer, resident_bytes
+from txndb.resources.duties import Duty, Run
 
 CHECK_INTERVAL_S: Final = 1.0
 TRIM_INTERVAL_S: Final = 20.0
@@ -27,43 +29,50 @@ GROWN_SAMPLES: Final = 6
 GROWTH_FACTOR: Final = 1.25
 
 
-async def collect_old_garbage() -> None:
-    """Run a full collection whenever Python's heap has lastingly grown by a quarter.
+class HeapKeeper:
+    """Does the periodic work for the heap of a server's process."""
 
-    The node's thresholds make such collections very rare. But sessions and plans have reference cycles, and many live
-    long enough to reach the oldest generation.
-    """
-    baseline = sys.getallocatedblocks()
-    grown_samples = 0
-    while True:
-        await asyncio.sleep(SAMPLE_INTERVAL_S)
+    def __init__(self, memory_bytes: int) -> None:
+        self._memory_bytes = memory_bytes
+        self._baseline_blocks = sys.getallocatedblocks()
+        self._grown_samples = 0
+        self._trim = heap_trimmer()
+        self._begun_bytes = self._lowest_bytes = resident_bytes()
+        self._due_in_s = self._pause_s = TRIM_INTERVAL_S
+
+    def duties(self) -> list[Duty]:
+        return [
+            Duty("reference cycles", SAMPLE_INTERVAL_S, self.collect_old_garbage),
+            Duty("heap trim", CHECK_INTERVAL_S, self.trim_if_due),
+        ]
+
+    def collect_old_garbage(self) -> None:
+        """Run a full collection if Python's heap has lastingly grown by a quarter.
+
+        The node's thresholds make such collections very rare. But sessions and plans have reference cycles, and many
+        live long enough to reach the oldest generation.
+        """
         blocks = sys.getallocatedblocks()
-        baseline = min(baseline, blocks)
-        grown_samples = grown_samples + 1 if blocks > baseline * GROWTH_FACTOR else 0
-        if grown_samples == GROWN_SAMPLES:
+        self._baseline_blocks = min(self._baseline_blocks, blocks)
+        self._grown_samples = self._grown_samples + 1 if blocks > self._baseline_blocks * GROWTH_FACTOR else 0
+        if self._grown_samples == GROWN_SAMPLES:
             gc.collect()
-            baseline = sys.getallocatedblocks()
-            grown_samples = 0
+            self._baseline_blocks = sys.getallocatedblocks()
+            self._grown_samples = 0
 
+    def trim_if_due(self) -> Run | None:
+        """Trim the heap now and then, and at once when it has grown close to `--memory`."""
+        self._due_in_s -= CHECK_INTERVAL_S
+        size = resident_bytes()
+        self._lowest_bytes = min(self._lowest_bytes, size)
+        is_urgent = size >= max(self._memory_bytes * 3 // 4, self._lowest_bytes + GROWTH_BYTES)
+        is_due = self._due_in_s <= 0 and size - self._begun_bytes >= GROWTH_BYTES
+        return self._release(self._trim, size, is_urgent) if self._trim and (is_urgent or is_due) else None
 
-async def trim_heap(memory_bytes: int) -> None:
-    """Trim the heap periodically for as long as the node runs, and at once when it has grown close to `--memory`."""
-    trim = heap_trimmer()
-    begun = resident_bytes()
-    lowest = begun
-    due_in_s = TRIM_INTERVAL_S
-    pause_s = TRIM_INTERVAL_S
-    while trim is not None:
-        await asyncio.sleep(CHECK_INTERVAL_S)
-        due_in_s -= CHECK_INTERVAL_S
-        before = resident_bytes()
-        lowest = min(lowest, before)
-        is_urgent = before >= max(memory_bytes * 3 // 4, lowest + GROWTH_BYTES)
-        if not is_urgent and (due_in_s > 0 or before - begun < GROWTH_BYTES):
-            continue
+    async def _release(self, trim: Callable[[], object], size: int, is_urgent: bool) -> None:
         await asyncio.to_thread(trim)
-        lowest = resident_bytes()
-        has_helped = before - lowest >= RELEASED_BYTES_MIN
-        pause_s = TRIM_INTERVAL_S if has_helped else min(2 * pause_s, TRIM_INTERVAL_MAX_S)
+        self._lowest_bytes = resident_bytes()
+        has_helped = size - self._lowest_bytes >= RELEASED_BYTES_MIN
+        self._pause_s = TRIM_INTERVAL_S if has_helped else min(2 * self._pause_s, TRIM_INTERVAL_MAX_S)
         # What has made the trim urgent may still be in use.
-        due_in_s = 3 * CHECK_INTERVAL_S if is_urgent else pause_s
+        self._due_in_s = 3 * CHECK_INTERVAL_S if is_urgent else self._pause_s

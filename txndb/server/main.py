@@ -54,7 +54,7 @@ from txndb.server.environment import (
     stop_tracking_generators,
 )
 from txndb.server.event_loop import new_event_loop
-from txndb.server.heap import collect_old_garbage, trim_heap
+from txndb.server.heap import HeapKeeper
 from txndb.server.logs import LineFormatter
 from txndb.server.peers.transport import ServerTransport
 from txndb.server.resources import default_memory_bytes, plan_memory, shared_memory_warning
@@ -286,6 +286,10 @@ class NodeProcess:
             task = asyncio.create_task(self._reloader.reload())
             self._reloads.add(task)
             task.add_done_callback(self._reloads.discard)
+
+    def keep_heap(self) -> None:
+        assert self._node is not None
+        self._node.duties.add(HeapKeeper(self.config.memory_bytes or default_memory_bytes()).duties())
 
     async def retired(self) -> None:
         """Wait until the node is decommissioned, plus a grace period in which clients that poll this node can see the
@@ -591,13 +595,10 @@ async def _run_until_stopped(
     try:
         announce(await starting)
         tune_interpreter()
-        heap = loop.create_task(trim_heap(process.config.memory_bytes or default_memory_bytes()))
-        garbage = loop.create_task(collect_old_garbage())
+        process.keep_heap()
         retired = loop.create_task(process.retired())
         await asyncio.wait({stopping, retired}, return_when=asyncio.FIRST_COMPLETED)
         retired.cancel()
-        heap.cancel()
-        garbage.cancel()
     finally:
         stopping.cancel()
     stderr_event("stopping: draining connections and leases")

@@ -192,10 +192,7 @@ class Capacity:
         pending_bytes += self._bytes_to_resolve(slot.replica for slot in slots)
         self._running_checks += 1
         try:
-            await self._disk.log_io.run(self._log.refill_reserve)
-            for_proposals, for_entries, self.free_bytes = await self._disk.log_io.run(
-                lambda: (self._log.has_room(), self._log.can_grow(), self._log.disk.free_bytes())
-            )
+            for_proposals, for_entries, self.free_bytes = await self._disk.log_io.run(self._measure)
         except OSError as error:
             self._env.fatal(error)
             return
@@ -217,6 +214,10 @@ class Capacity:
 
     def _uncharged_bytes(self) -> int:
         return self.free_bytes - (self._charged_bytes - self._measured_charges)
+
+    def _measure(self) -> tuple[bool, bool, int]:
+        self._log.refill_reserve()
+        return self._log.has_room(), self._log.can_grow(), self._log.disk.free_bytes()
 
     def _set_status(self, *, for_proposals: bool, for_entries: bool) -> None:
         room = self._resources
