@@ -2,14 +2,15 @@
 
 import pytest
 
-from tests.support.cluster.duties import without_garbage_collection
+from tests.support.cluster.duties import NEVER_S, set_period, without_garbage_collection
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.sql import layer
 from txndb.encoding.keys import SEQUENCES, prefix_end
-from txndb.exceptions import SqlError
+from txndb.exceptions import InternalError, SqlError
 from txndb.sql.catalog.store import garbage_span
 from txndb.sql.ddl.index_data import garbage
+from txndb.sql.executor.sequences.orphans import OrphanedCounters
 from txndb.txn.run import run
 
 WORK = "CREATE TEMP TABLE work (a serial PRIMARY KEY, b int UNIQUE, c int UNIQUE)"
@@ -165,7 +166,7 @@ def test_copy_of_a_dropped_reference_table_leaves_the_cache():
 
 
 def test_temporary_tables_of_a_removed_node_go_before_the_next_round_of_collection(monkeypatch):
-    without_garbage_collection(monkeypatch)
+    set_period(monkeypatch, NEVER_S, "removed nodes")
     world = PlaceWorld(4)
     world.execute(world.connect(4), "CREATE TEMP TABLE basket ()")
     world.hosts[3].kill()
@@ -173,3 +174,17 @@ def test_temporary_tables_of_a_removed_node_go_before_the_next_round_of_collecti
     world.until(world.node(1).placement.keeper.refused)
     world.wait(2)
     assert world.sql("CREATE TABLE later ()", "SELECT FROM pg_class WHERE relname = 'basket'") == []
+
+
+def test_internal_errors_of_sweeps_do_not_stop_the_node(monkeypatch):
+    async def fail(*_):
+        raise InternalError("a bug")
+
+    monkeypatch.setattr(layer.startup, "sweep_removed_nodes", fail)
+    monkeypatch.setattr(OrphanedCounters, "delete", fail)
+    world = PlaceWorld(4)
+    world.sql("BEGIN", "CREATE SEQUENCE s", "SELECT nextval('s')", "ROLLBACK")
+    world.hosts[3].kill()
+    world.sql("ALTER NODE 4 DECOMMISSION")
+    failed = "SELECT DISTINCT duty FROM txndb_internal.duties WHERE last_error = 'a bug' ORDER BY 1"
+    world.until(lambda: world.sql(failed) == [("orphaned counters",), ("removed nodes",)], step_s=1)

@@ -431,6 +431,7 @@ class Node:
                     self.membership.remove(gone)
                     self.on_members([])
         self.split_queue.on_policy()
+        self.sql.policy_alarm.ring_in()
 
     async def close(self) -> None:
         """Stop all background tasks, and sync and close the Raft log and the storage engine."""

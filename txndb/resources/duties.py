@@ -3,7 +3,7 @@
 Invariants:
 1. Duties set no timer. They run in the node's tick, and those that are due together run in the order of their table.
 2. A duty never runs twice at once. If its last run is still under way, it misses its turn.
-3. Every failure is counted. It is logged too, but for each duty only once in `LOG_EVERY_US`.
+3. Every failure that the node survives is counted. It is logged too, but for each duty only once in `LOG_EVERY_US`.
 4. An error that would stop the node in any other task also does so here, unless the duty is optional.
 """
 
@@ -56,7 +56,7 @@ class Duty(NamedTuple):
     retry_s: float | None = None
     """The time from a failure to the next run, if that differs from the period."""
     is_optional: bool = False
-    """Whether a failure harms nothing else, so that even an internal error is only logged."""
+    """Whether a failure harms nothing else, so that even a `StoreError` or an internal error is only logged."""
     is_needed: Callable[[], object] | None = None
     """While this returns false, the duty has nothing to do, which counts as a success. It is asked in each round."""
 
@@ -126,9 +126,9 @@ class DutyState:
         try:
             await rest
         except (TxndbError, TimeoutError) as error:
-            self._note_failure(error.message if isinstance(error, TxndbError) else "it has timed out")
             if isinstance(error, TxndbError) and is_fatal(error) and not self.duty.is_optional:
                 raise
+            self._note_failure(error.message if isinstance(error, TxndbError) else "it has timed out")
             log_if_internal(error)
         else:
             self.succeeded_us = self._duties.monotonic_us()

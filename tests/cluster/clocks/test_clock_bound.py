@@ -323,6 +323,21 @@ def test_t1_node_whose_error_exceeds_the_clock_error_bound_recovers_when_all_mem
     assert len(set(_bounds(world))) == 1
 
 
+def test_t1_node_whose_error_outgrows_its_own_raise_of_the_clock_error_bound_tries_again() -> None:
+    world = LeaseWorld(seed=3)
+    clock = _restart(world, 1, 1_000)
+
+    async def grow() -> None:
+        clock.kernel_us = OUTGROWN_MAX_US - 5_000
+
+    _before_step(world, 2, WIDEN_EARLIEST, grow)
+    clock.kernel_us = _bounds_of(world, 1)[1] + 1
+    world.wait(4.0)
+    assert world.node(1).clock.within_bound()
+    failed = "SELECT node_id FROM txndb_internal.duties WHERE last_error ~ 'exceeds the proposed'"
+    assert world.at(2, failed) == [(1,)]
+
+
 def test_t1_unsynchronized_clock_stops_its_node_without_raising_the_clock_error_bound() -> None:
     world = LeaseWorld(seed=3)
     clock = _restart(world, 1, 1_000)

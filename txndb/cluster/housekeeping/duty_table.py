@@ -26,14 +26,12 @@ def duty_table(
     """Return each duty with its period in seconds. Those that are due together run in this order."""
     store = node.store
     gc_every_s = node.options.gc_every_us / 1e6
+    compact_every_s = node.options.raft.compact_every_us / 1e6
+    bound = node.clock_bound
     poller = sql.poller
-    job_polls = partial(
-        Duty,
-        every_s=poller.idle_poll_us / 1e6,
-        retry_s=poller.busy_poll_us / 1e6,
-        runs_at_start=True,
-        is_optional=True,
-    )
+    optional = partial(Duty, is_optional=True)
+    prompt = partial(optional, runs_at_start=True)
+    job_polls = partial(prompt, every_s=poller.idle_poll_us / 1e6, retry_s=poller.busy_poll_us / 1e6)
     of_member = partial(Duty, is_needed=placement.is_member)
     of_sql = partial(Duty, is_needed=lambda: sql.is_started)
     sweep = partial(Duty, every_s=10, is_needed=sql.leases.current_catalog, runs_at_start=True)
@@ -43,10 +41,8 @@ def duty_table(
 
     return [
         # Clocks
-        Duty(
-            "clock bound", 1, node.clock_bound.raise_above_own_error, is_needed=node.clock_bound.is_outgrown
-        ),
-        Duty("clock bound lowering", 1, clocks.lowering.lower_if_due),
+        optional("clock bound", 1, bound.raise_above_own_error, is_needed=bound.is_outgrown),
+        optional("clock bound lowering", 1, clocks.lowering.lower_if_due),
         Duty("clock comparison", 1, clocks.compare),
         # The store. A new round of visits forgets which ranges have had requests, and their leases are shed first.
         Duty("lease shedding", 1, background.shed_leases_if_unable),
@@ -55,16 +51,11 @@ def duty_table(
         Duty("pending ingests", 1, store.ingest_writer.hurry_overdue),
         Duty("partial snapshots", 1, placement.receiver.discard_if_idle),
         Duty("disk space", 1, background.check_disk, background.disk_alarm),
-        Duty(
-            "log compaction",
-            node.options.raft.compact_every_us / 1e6,
-            store.compactor.compact,
-            background.compaction_alarm,
-        ),
+        Duty("log compaction", compact_every_s, store.compactor.compact, background.compaction_alarm),
         # Members
         of_member("policy", 1, placement.keeper.read_local_row),
         of_member("failure detection", 1, placement.probe_members),
-        Duty(
+        optional(
             "cluster version",
             1,
             node.version.raise_to_common,
@@ -79,7 +70,7 @@ def duty_table(
         # Transactions
         Duty("leaseholders", 1, background.visit_leaseholders),
         Duty("leader checks", CHECK_EVERY_S, LeaderChecks(node, node.calls).check_long_calls),
-        Duty("history hold", 1, HistoryHold(node, placement.store_pool).renew),
+        optional("history hold", 1, HistoryHold(node, placement.store_pool).renew),
         # Ranges
         Duty("meta index", TICK_S, background.index.write_pending, is_needed=lambda: background.index.due),
         of_member("replica GC", 1, placement.replica_gc.check_stranded),
@@ -115,9 +106,12 @@ def duty_table(
             "orphaned counters",
             work=sql.services.orphaned_counters.delete,
             is_needed=lambda: sql.services.orphaned_counters.candidates,
+            is_optional=True,
         ),
         sweep("zones of partitions", work=sql.complete_zones),
-        of_sql("removed nodes", 1, sql.notice_removed_nodes),
+        prompt(
+            "removed nodes", gc_every_s, sql.sweep_removed_nodes, sql.policy_alarm, is_needed=is_in_charge
+        ),
         # Services of SQL
         of_sql("statistics news", 1, sql.statistics.notify_peers, sql.statistics.news_alarm),
         of_sql(
@@ -144,28 +138,18 @@ def duty_table(
             alarm=poller.schedulers_alarm,
             is_needed=lambda: poller.schedulers,
         ),
-        Duty(
+        prompt(
             "collated indexes",
             3,
             sql.collations.check,
-            runs_at_start=True,
-            is_optional=True,
             is_needed=lambda: sql.is_started and sql.collations.has_work(),
         ),
-        Duty(
-            "ICU libraries",
-            60,
-            sql.collations.ask_peers,
-            runs_at_start=True,
-            is_needed=sql.collations.is_icu_used,
-        ),
-        Duty(
+        prompt("ICU libraries", 60, sql.collations.ask_peers, is_needed=sql.collations.is_icu_used),
+        prompt(
             "upgrade",
             15,
             sql.upgrades.advance,
             sql.upgrades.alarm,
-            runs_at_start=True,
-            is_optional=True,
             is_needed=lambda: sql.is_started and sql.upgrades.has_work(),
         ),
         of_sql("replication slots", 10, sql.slot_monitor.check),

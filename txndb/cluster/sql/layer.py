@@ -39,7 +39,7 @@ from txndb.exceptions import (
 from txndb.primitives.ids import NodeId, Timestamp
 from txndb.ranges.descriptor import node_of
 from txndb.releases.versions import Since
-from txndb.resources.duties import Run
+from txndb.resources.duties import Alarm
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sql import startup
 from txndb.sql.backup.archive import Location
@@ -119,7 +119,7 @@ class SqlNode:
             monotonic_us=time.monotonic_us,
         )
         self.services.last_session = node.options.first_counters.session - 1
-        self._removed_count = 0
+        self.policy_alarm = Alarm()
         search_worker = cache(lambda: node.env.open_worker("txndb-patterns"))
         self.services.search_worker = lambda call: search_worker().run(call)
         self.services.sequences.peers = self.sequence_peers = SequencePeers(node, self.services.sequences)
@@ -326,24 +326,18 @@ class SqlNode:
     async def collect_garbage(self) -> None:
         """Delete the data of dropped tables. The leader of range 1 calls this periodically.
 
-        It also splits hash-sharded indexes at their buckets, and drops the temporary objects of removed nodes.
+        It also splits hash-sharded indexes at their buckets.
         """
         chunks_max = GARBAGE_CHUNKS_MAX + await count_garbage(self._node)
         work = partial(collect_garbage, self._node, chunks_max, self.on_emptied, self.takes_much_space)
         await self.services.scheduler.in_background(work)
         await self._split_buckets()
-        await self._sweep_removed_nodes()
 
-    async def _sweep_removed_nodes(self) -> None:
+    async def sweep_removed_nodes(self) -> None:
+        """Drop the temporary objects of the nodes that have been removed."""
         if removed := self._removed_nodes():
             members = {member.node for member in self._node.all_members()}.difference(removed)
             await startup.sweep_removed_nodes(self.services, removed, members)
-
-    def notice_removed_nodes(self) -> Run | None:
-        """Drop a node's temporary objects as soon as it has been removed. Garbage collection makes up for a failure."""
-        known_count, self._removed_count = self._removed_count, len(self._removed_nodes())
-        is_due = known_count != self._removed_count and self._node.store.leads_first_range()
-        return self._sweep_removed_nodes() if is_due else None
 
     async def _split_buckets(self) -> None:
         """Split hash-sharded indexes and groups at their buckets, in case the node that created one has failed to."""

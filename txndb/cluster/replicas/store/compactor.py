@@ -43,7 +43,6 @@ class LogCompactor:
         self._active = active
         self._capacity = capacity
         self._flush_loop = flush_loop
-        self._is_flushing = False
         self.running_count = 0
         """How many calls of `compact` are running."""
         self.completed_count = 0
@@ -97,7 +96,7 @@ class LogCompactor:
         if not (grown or self._engine.needs_flush() or self._engine.needs_sync()):
             return
         await self._sync_applied()
-        if self._engine.needs_flush() and not self._is_flushing:
+        if self._engine.needs_flush():
             await self._flush_memtables()
         for slot, (index, term) in grown.items():
             state = slot.replica.state  # it may have been rebuilt meanwhile, from an earlier index
@@ -113,12 +112,8 @@ class LogCompactor:
         """Flush the memtables. No entries are applied meanwhile, because a write during the last sync before the flush
         would have to wait for that sync on the event loop (P3).
         """
-        self._is_flushing = True
-        try:
-            with self._flush_loop.held():
-                await self._writer.flush_memtables()
-        finally:
-            self._is_flushing = False
+        with self._flush_loop.held():
+            await self._writer.flush_memtables()
 
     def _truncation_point(self, slot: Slot, recent: int, limit: int) -> tuple[int, int] | None:
         """Return the index and term up to which a replica's log should be truncated now, or None.
