@@ -680,7 +680,8 @@ class Node:
         return self.membership.snapshot()
 
     def present_nodes(self) -> set[NodeId]:
-        return self.health.present()
+        # Health goes by the comparisons of clocks, which never use a relay.
+        return self.health.present().union(filter(self.routes.is_answering, self.routes.relays))
 
     def other_members(self) -> Mapping[NodeId, Member]:
         return self.membership.others()
