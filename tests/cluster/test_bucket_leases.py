@@ -94,7 +94,7 @@ def test_the_view_follows_the_leases_and_does_not_wait_for_a_stopped_node():
     world.pause(stopped)
     began_us = world.loop.now_us
     assert {node for _, _, node, _ in world.sql(VIEW)} <= {None, 1, 2, 3} - {stopped}
-    assert world.loop.now_us - began_us < 1.5 * bucket_leases.TIMEOUT_US
+    assert world.loop.now_us - began_us < 1.5 * bucket_leases._SURVEY.timeout_us
     world.hosts[stopped - 1].kill()
     world.until(
         lambda: world.sql("SELECT count(*) FROM tenants") and is_current() and len(leaders(world)) == 4

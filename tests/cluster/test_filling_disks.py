@@ -7,7 +7,9 @@ import asyncio
 import pytest
 
 from tests.support.cluster.disk_space import set_free_space
+from tests.support.cluster.duties import NEVER_S, set_period
 from tests.support.cluster.lease_world import LeaseWorld
+from txndb.cluster.sql.layer import SqlNode
 from txndb.exceptions import DiskFullError
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.txn.commit import write_set
@@ -109,7 +111,7 @@ def test_leader_does_not_block_its_log_with_entries_for_which_no_quorum_has_room
 
 @pytest.mark.parametrize("number", [1, 3])
 def test_node_measures_its_disk_early_when_a_delete_moves_many_rows_to_the_history(number, monkeypatch):
-    monkeypatch.setattr("txndb.cluster.housekeeping.background.DISK_S", 1000)
+    set_period(monkeypatch, NEVER_S, "disk space")
     world = world_with_rows(600)
     capacity = world.node(number).store.capacity
     set_free_space(world, number, LOG_ROOM_BYTES_MIN + SPARE_BYTES)
@@ -151,17 +153,12 @@ def test_W4_large_delete_is_refused_if_the_deleted_rows_do_not_fit_into_the_hist
 
 
 def test_leader_collects_garbage_early_while_the_disk_of_a_follower_is_full(monkeypatch):
-    monkeypatch.setattr("txndb.cluster.housekeeping.background.FULL_DISK_GC_EVERY_US", 0)
-    world = world_with_rows()
+    set_period(monkeypatch, NEVER_S, "dropped tables")
     rounds = []
-
-    async def count_round():
-        rounds.append(world.loop.now_us)
-
-    monkeypatch.setattr(world.node(1).sql, "collect_garbage", count_round)
+    monkeypatch.setattr(SqlNode, "collect_garbage", lambda sql: rounds.append(sql))
+    world = world_with_rows()
     world.wait(3)
-    usual_count = len(rounds)
+    assert not rounds
     leave_free(world, 3, LOG_ROOM_BYTES_MIN - 1)
-    rounds.clear()
-    world.wait(3)
-    assert len(rounds) > usual_count
+    world.wait(4)
+    assert rounds == [world.node(1).sql]

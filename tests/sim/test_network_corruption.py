@@ -116,7 +116,7 @@ def _corrupt_snapshot_message(
         """Skip comparing clocks with peers, so that those RPCs are not mistaken for snapshot messages."""
 
     monkeypatch.setattr(ClockWatch, "check", skip_clock_check)
-    monkeypatch.setattr(StatisticsPeers, "_maybe_notify", lambda peers: None)
+    monkeypatch.setattr(StatisticsPeers, "_notify", lambda *arguments: None)
     wire, seen = world.network.wire, list[str]()
 
     def chosen(message: bytes, what: str) -> bytes:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
+from contextlib import closing
 from contextvars import copy_context
 from typing import Any, Final, NamedTuple
 
@@ -118,13 +119,17 @@ class DutyState:
             self.succeeded_us = now_us
         else:
             self.is_running = True
-            task = self._duties.spawn(self._finish(rest), self.duty.name)
-            # A node that stops may cancel the task before it begins.
-            task.add_done_callback(lambda _: rest.close())
+            finishing = self._finish(rest)
+            finishing.send(
+                None
+            )  # From here on it closes `rest`, even if its task is dropped before it begins.
+            self._duties.spawn(finishing, self.duty.name)
 
     async def _finish(self, rest: Run) -> None:
         try:
-            await rest
+            with closing(rest):
+                await asyncio.sleep(0)
+                await rest
         except (TxndbError, TimeoutError) as error:
             if isinstance(error, TxndbError) and is_fatal(error) and not self.duty.is_optional:
                 raise

@@ -208,7 +208,10 @@ def test_creating_an_object_of_the_same_name_cannot_hijack_another_users_object(
     )
     ann.execute("CREATE TABLE t (); DROP TABLE t, t")  # Both names resolve to ann.t, as in PostgreSQL.
     assert rows(keeper, "SELECT count(*) FROM t") == [(2,)]
-    assert is_denied(ann, "CREATE TABLE u (k int); CREATE INDEX t ON u (k); DROP TRIGGER g ON t")
+    # The index hides the table, as in PostgreSQL.
+    assert (
+        error(ann, "CREATE TABLE u (k int); CREATE INDEX t ON u (k); DROP TRIGGER g ON t").sqlstate == "42809"
+    )
     ann.execute("CREATE SEQUENCE n_k_seq; ALTER SEQUENCE n_k_seq RENAME TO other")
     assert rows(keeper, "INSERT INTO n DEFAULT VALUES RETURNING k") == [(1,)]
     ann.execute(

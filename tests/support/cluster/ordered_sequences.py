@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.releases.versions import BINARY_VERSION
 
@@ -13,6 +15,9 @@ class OrderedWorld(LeaseWorld):
 
     def __init__(self, options: str = "", *canaries: str, binary_version: int = BINARY_VERSION) -> None:
         super().__init__(*canaries, binary_version=binary_version)
+        self._spies = {}
+        for node in (1, 2, 3):
+            self.requests(node)
         self.at(1, "ALTER ROLE root SET txndb.ordered_sequences = on", f"CREATE SEQUENCE s {options}")
         self.draw(3)
 
@@ -21,8 +26,11 @@ class OrderedWorld(LeaseWorld):
         return [self.at(node, NEXT)[0][0] for node in nodes]
 
     def requests(self, node: int) -> int:
-        """Return how many requests a node has sent to sources."""
-        return self.node(node).sql.sequence_peers._requests_sent
+        """Return how many requests a node has sent to sources since the first call of this."""
+        peers = self.node(node).sql.sequence_peers
+        if peers not in self._spies:
+            peers.draw = self._spies[peers] = Mock(wraps=peers.draw)
+        return self._spies[peers].call_count
 
     def is_source(self, node: int) -> bool:
         """Draw two values on a node, and return whether the second needed no request."""

@@ -115,6 +115,7 @@ def test_traceback_is_not_reported_when_a_node_stops_on_a_fatal_storage_error(tm
     log.write_text(
         f'{STAMP} Exception in callback\nhandle: <Handle>\nTraceback (most recent call last):\n  File "x"\n'
         "Exception: IO error: No space left\n\nThe above exception was the direct cause of the following exception:\n"
-        f'\nTraceback (most recent call last):\n  File "y"\ntxndb.exceptions.StoreError: a write failed\n{STAMP} fatal: …\n'
+        f'\nTraceback (most recent call last):\n  File "y"\ntxndb.exceptions.StoreError: a write failed\n'
+        f"{STAMP} fatal: …\n"
     )
     assert tracebacks([(1, log)]) == []

@@ -59,6 +59,7 @@ class BackgroundTasks:
         self.compaction_alarm = Alarm()
         self.garbage_alarm = Alarm()
         self._migration_pacer = Pacer(node.env.time)
+        self._lacks_space = False
         self._sheds_leases = False
         """Whether more leases may have to be transferred before the next round."""
         self._asked_us = 0
@@ -254,8 +255,10 @@ class BackgroundTasks:
 
     async def check_disk(self) -> None:
         store = self._node.store
-        if not store.capacity.has_room or store.resources.full_peers:
-            self.garbage_alarm.ring_in(FULL_DISK_GC_EVERY_US)
+        lacked_space = self._lacks_space
+        self._lacks_space = not store.capacity.has_room or bool(store.resources.full_peers)
+        if self._lacks_space:
+            self.garbage_alarm.ring_in(FULL_DISK_GC_EVERY_US if lacked_space else 0)
         await store.capacity.check_disk(store.active.slots())
 
     # -- draining ------------------------------------------------------------------------------------------

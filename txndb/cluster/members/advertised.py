@@ -29,7 +29,8 @@ async def check(transport: Transport, request: JoinRequest) -> None:
     except TxndbError as error:
         cause = error.message
     else:
-        node, cluster_id = status.get("node"), status.get("cluster_id")
+        node = status.get("node")
+        cluster_id = status.get("cluster_id")
         if (node, cluster_id) == (request.node, request.cluster_id.hex()):
             return
         cause = f"another node answers there (node {node} of cluster {cluster_id})"

@@ -459,5 +459,5 @@ def _draws_first(root: object, bind_context: BindContext) -> bool:
     later = [*(value for _, value in conflict.assignments), conflict.condition, *(root.returning or ())]
     has_triggers = any("UPDATE" in trigger.events for trigger in root.table.triggers)
     return not (
-        has_triggers or root.inheritance or has_side_effects([one for one in later if one is not None])
+        has_triggers or root.inheritance or has_side_effects([expr for expr in later if expr is not None])
     )
