@@ -21,7 +21,7 @@ from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.catalog.store import load_catalog
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.operators import lookup_join, pairing
+from txndb.sql.executor.operators import pairing, probes
 from txndb.sql.executor.spill import accounts as memory
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import OUTER_PARAM, Call, Col, Const, Param
@@ -72,7 +72,7 @@ def run(request, monkeypatch, loaded):
     if request.param == "tight":
         budget = MemoryBudget(NodeLimits(statement_memory_bytes=3000))
         monkeypatch.setattr(memory, "SPILL_BYTES_MIN", 1)
-        monkeypatch.setattr(lookup_join, "GET_BYTES", 9000)
+        monkeypatch.setattr(probes, "GET_BYTES", 9000)
         monkeypatch.setattr(pairing, "PAUSE_ROWS", 50)
 
     async def copied(rows):

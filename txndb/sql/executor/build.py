@@ -51,6 +51,7 @@ from txndb.sql.executor.operators.lookup_join import LookupJoin
 from txndb.sql.executor.operators.merge_join import MergeJoin
 from txndb.sql.executor.operators.or_join import Arm, OrJoin
 from txndb.sql.executor.operators.pairing import Pairing
+from txndb.sql.executor.operators.probes import ProbedScan, SharedLookup
 from txndb.sql.executor.operators.recursion import Recursive, WorkingTable
 from txndb.sql.executor.operators.scan import PointScan
 from txndb.sql.executor.operators.setop import SetOperation
@@ -100,6 +101,10 @@ class Builder:
         """The ids of the tables that refer to keys which the plan may remove from a reference table."""
         self._locking = 0
         """How many of the scans built so far lock their rows, and need `LockAndRecheck`."""
+        self._row_lock_count = 0
+        """How many of the scans built so far lock rows in any way."""
+        self._subquery_depth = 0
+        """The number of correlated subqueries around the node that is being built."""
         self._source: ph.Physical | None = None
         """The node whose rows the current root returns or modifies, without a further filter or join."""
 
@@ -147,6 +152,7 @@ class Builder:
         """Count a scan that locks rows for its statement and waits, and note a reference table whose rows it locks."""
         if node.table.is_reference and (node.lock or node.wait_policy):
             self.locked_references.add(node.table.id)
+        self._row_lock_count += bool(node.lock or node.wait_policy)
         self._locking += bool(node.lock) and node.wait_policy not in ("NOWAIT", AT_FETCH)
 
     def _row_locking(self, node: ph.IndexScan) -> ViewChoice | None:
@@ -173,7 +179,15 @@ class Builder:
             if program is not None or not node.filters:
                 self._locking -= 1
                 return LockedPoint(scan, program)
+        if lookup := self._shared_lookup(builder):
+            scan = ProbedScan(scan, lookup)
         return scan if locking is None else LockingScan(scan, locking)
+
+    def _shared_lookup(
+        self, scans: ScanBuilder, outer: ph.Physical | None = None
+    ) -> Callable[[], SharedLookup] | None:
+        """The scan of a partition is built apart from its subquery, and known by its parameters."""
+        return scans.shared_lookup(outer) if self._subquery_depth or scans.is_correlated else None
 
     def _append(self, node: ph.AppendRows) -> ops.Operator:
         children = self._child_operators(node)
@@ -378,7 +392,7 @@ class Builder:
             scans = ScanBuilder(table_codec(self.catalog, scan.table), scan, self.param_count)
             if (pushed := scans.grouped(Groups(node.keys, node.aggregates))) is not None:
                 specs = [(a.spec, state_reader(a)) for a in node.aggregates]
-                return FinalAggregate(whole, *pushed, len(node.keys), specs)
+                return FinalAggregate(whole, *pushed, len(node.keys), specs, bool(self._shared_lookup(scans)))
         return whole
 
     def _apply(self, node: ph.ApplyRows) -> ops.Operator:
@@ -401,7 +415,11 @@ class Builder:
             )
         rows = self.build(node.input)
         before = self.effects.count
+        row_lock_count = self._row_lock_count
+        self._subquery_depth += bool(node.outer)
         subplan = self.effects.below(partial(self.build, node.subplan), on_demand=True)
+        self._subquery_depth -= bool(node.outer)
+        leaves_trace = node.reruns or self.effects.count > before or self._row_lock_count > row_lock_count
         return Apply(
             ops.OneRowPerBatch([rows]) if self.effects.count > before else rows,
             subplan,
@@ -414,6 +432,7 @@ class Builder:
             first=None if node.first is None else self.param_count + node.first - OUTER_PARAM,
             keyed=keyed,
             may_fail=node.may_fail,
+            shares_runs=bool(node.outer) and not leaves_trace,
         )
 
     def _claimed(self, node: ph.ClaimedRows) -> ops.Operator:
@@ -525,6 +544,7 @@ class Builder:
             ),
             self._pairing(node.kind, node.left, inner, node.conditions),
             self._row_locking(inner),
+            self._shared_lookup(scans, node.left),
         )
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import cache
+from functools import cache, partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -17,6 +17,7 @@ from txndb.sql.executor.operators.base import Operator
 from txndb.sql.executor.operators.combined_scan import Combination, CombinedScan
 from txndb.sql.executor.operators.inverted_scan import InvertedScan
 from txndb.sql.executor.operators.nearest_scan import NearestScan, VectorIndexScan
+from txndb.sql.executor.operators.probes import SharedLookup
 from txndb.sql.executor.operators.scan import (
     FIRST_ROWS,
     ColumnScan,
@@ -33,11 +34,13 @@ from txndb.sql.executor.scans.scan_spec import Program, all_pages, can_express, 
 from txndb.sql.executor.table import IndexCodec, TableCodec
 from txndb.sql.optimizer.leakproof import is_leakproof
 from txndb.sql.plan import physical as ph
-from txndb.sql.plan.expr import Col, Expr, columns_of
+from txndb.sql.plan.expr import OUTER_PARAM, Col, Expr, Param, columns_of, walk
 from txndb.sql.plan.physical import KeyPartKind
 from txndb.txn.api import Lock
 
 SHORT_SPANS_ROWS: Final = 2000
+SHARED_ROWS_MAX: Final = 200
+"""The runs of a subquery share a scan that is expected to find at most this many rows for each."""
 COLUMNS_MAX: Final = 32
 """The most columns that a scan may request individually from the leaseholder. Above it, whole rows are sent."""
 
@@ -133,6 +136,26 @@ class ScanBuilder:
             return ShortScan(self.span_scan(), self.is_short)
         by_column = self.reads_all and not (node.stops_early or self.has_short_spans)
         return (self._column_scan() if by_column else None) or self.span_scan()
+
+    @property
+    def is_correlated(self) -> bool:
+        return any(map(_reads_outer_row, (*self.node.bounds.exprs(), *self.node.filters)))
+
+    def shared_lookup(self, outer: ph.Physical | None = None) -> Callable[[], SharedLookup] | None:
+        """Return what builds this scan for many runs of a subquery, or None if they cannot share it."""
+        node = self.node
+        is_special = node.search or node.combination or node.nearest or node.orders_buckets
+        is_large = node.rows > SHARED_ROWS_MAX and not (node.limit or node.stops_early or outer)
+        if is_special or is_large or node.lock or node.wait_policy:
+            return None
+        return cache(partial(self._shared_lookup, outer))
+
+    def _shared_lookup(self, outer: ph.Physical | None) -> SharedLookup:
+        node = self.node
+        common, others = _split(node.filters, lambda one: not _reads_outer_row(one))
+        used = None if node.used is None else node.used.union(*map(columns_of, others))
+        shared = ScanBuilder(self.table, replace(node, filters=tuple(common), used=used), self.param_count)
+        return SharedLookup(shared.span_scan(outer), self._filter(node, others))
 
     def filter_program(self) -> Program | None:
         """Return the scan's filters as a program for the leaseholders, or None if there are none or that fails."""
@@ -295,6 +318,10 @@ class ScanBuilder:
             rows=member.rows,
         )
         return ScanBuilder(self.table, node, self.param_count).span_scan()
+
+
+def _reads_outer_row(expr: Expr) -> bool:
+    return any(isinstance(part, Param) and part.index >= OUTER_PARAM for part in walk(expr))
 
 
 def _split(filters: Sequence[Expr], can_run_early: Callable[[Expr], bool]) -> tuple[list[Expr], list[Expr]]:

@@ -160,6 +160,19 @@ class StatementState:
         """The statement's memory use, once it holds rows."""
 
 
+class Origin:
+    """An outer row whose subquery runs together with those of others. See `txndb.sql.executor.runs`."""
+
+    __slots__ = ("account", "is_given_up")
+
+    def __init__(self, account: MemoryAccount) -> None:
+        self.account = account
+        self.is_given_up = False
+
+
+_NO_ORIGIN: Origin = object.__new__(Origin)
+
+
 class ExecContext:
     """The state of one execution of a statement."""
 
@@ -169,6 +182,7 @@ class ExecContext:
         "changed",
         "deferred",
         "env",
+        "origin",
         "params",
         "shared",
         "txn",
@@ -207,6 +221,7 @@ class ExecContext:
         """The row changes to check and the triggers to fire at the end of the statement (`constraint_queue`)."""
         self.deferred = deferred
         """The transaction's deferred checks."""
+        self.origin = _NO_ORIGIN
 
     @property
     def locks_reads(self) -> bool:
@@ -280,13 +295,20 @@ class ExecContext:
 
     def with_params(self, params: Sequence[Datum]) -> ExecContext:
         """Return a copy with other parameters, for a subplan."""
-        inner = ExecContext(self.view, params, self.env, self.catalog, self.txn, self.budget)
+        inner = object.__new__(ExecContext)
+        inner.view = self.view
+        inner.params = params
+        inner.env = self.env
+        inner.catalog = self.catalog
+        inner.txn = self.txn
+        inner.budget = self.budget
         inner.shared = self.shared
         inner.working = self.working
         inner.changed = self.changed
         inner.deferred = self.deferred
         inner.work = self.work
         inner.unlocked = self.unlocked
+        inner.origin = self.origin
         return inner
 
     async def call(self, fn: Callable[[Any, Sequence[Datum], EvalContext], Any], rows: Any) -> Any:

@@ -71,6 +71,14 @@ class Meter:
         self.actual.rows += len(rows)
         return rows
 
+    async def collect_each(self, work: Awaitable[list[Rows]]) -> list[Rows]:
+        """Measure the loops of an operator in a subquery that runs for many outer rows at once."""
+        results = await self.timed(work, is_startup=True)
+        self.actual.loops += len(results)
+        self.actual.shared_loops += len(results)
+        self.actual.rows += sum(map(len, results))
+        return results
+
     async def batches(self, batches: AsyncIterator[Rows], skipped: int = 0) -> AsyncIterator[Rows]:
         """Measure one execution (a "loop" in EXPLAIN) of an operator that streams batches of rows.
 
@@ -92,6 +100,7 @@ class Meter:
         methods: dict[str, Any] = {
             "streams": property(lambda own: kind(**asdict(own)).streams),
             "collect": lambda own, x: self.collect(plain(own).collect(x)),
+            "collect_each": lambda own, *runs: self.collect_each(plain(own).collect_each(*runs)),
             "batches": lambda own, x: self.batches(plain(own).batches(x)),
         }
         if kind.after is not Operator.after:
@@ -186,6 +195,8 @@ class Instrumentation(Builder):
             node.details["Rows Removed by Filter"] = round(removed / actual.loops)
         if node.scan is not None:
             node.details["Ranges Touched"] = len(self._meter(node.scan).actual.ranges)
+            if actual.shared_loops:
+                node.details["Shared Loops"] = actual.shared_loops
 
     def _meter(self, part: PlanPart) -> Meter:
         if id(part) not in self._meters:

@@ -20,6 +20,8 @@ class Actual(msgspec.Struct):
     total_us: int = 0
     ranges: set[int] = set()
     """The ranges that the node itself has read from."""
+    shared_loops: int = 0
+    """The loops that ran together with others, for many outer rows at once."""
 
 
 PlanPart = Root | InvertedSearch | IndexRange | IndexCombination

@@ -10,14 +10,13 @@ from txndb.sql.optimizer import costs
 from txndb.sql.optimizer.conditions import join_pair
 from txndb.sql.optimizer.context import ALL_ROWS, Chooser, PlanContext, Wanted, above, compact
 from txndb.sql.optimizer.decorrelate import Correlation
-from txndb.sql.optimizer.joins.methods import lookup_join, seeks
+from txndb.sql.optimizer.joins.methods import seeks
 from txndb.sql.optimizer.properties import ids_of
 from txndb.sql.optimizer.sorting import push_limit
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan import physical as ph
-from txndb.sql.plan.expr import Col, Const, columns_of
-from txndb.sql.plan.logical import ApplyKind, JoinKind
-from txndb.sql.plan.physical import KeyPartKind
+from txndb.sql.plan.expr import Const, columns_of
+from txndb.sql.plan.logical import ApplyKind
 from txndb.sql.types.core import INT8
 
 
@@ -36,9 +35,6 @@ def plan_apply(context: PlanContext, choose: Chooser, node: lo.Apply, wanted: Wa
     result_columns = node.columns[len(node.input.columns) :]
     is_lateral = node.kind.is_lateral
     rows = below.rows * (subplan.rows if is_lateral else 1.0)
-    if not context.penalty("nestloop") and (join := _as_lookup_join(node, below, subplan)) is not None:
-        cost = below.cost + subplan.startup_cost + below.rows * (costs.SPAN + subplan.rows * costs.FETCH)
-        return replace(join, rows=rows, startup_cost=below.startup_cost, cost=cost, ordering=below.ordering)
     subplan = compact(subplan, node.subplan.columns)
     keyed = (
         _hashed_subplan(choose, node, subplan)
@@ -69,59 +65,6 @@ def plan_apply(context: PlanContext, choose: Chooser, node: lo.Apply, wanted: Wa
         keyed=keyed,
         **above(below, **overrides),
     )
-
-
-def _as_lookup_join(node: lo.Apply, below: ph.Physical, subplan: ph.Physical) -> ph.LookupJoin | None:
-    """Return a lookup join for a correlated subquery with LIMIT over an index scan, or None if that does not apply.
-
-    An example is `LATERAL (SELECT … FROM b WHERE b.k = a.k ORDER BY b.t LIMIT 3)`. As a join, the scans for many outer
-    rows share one request.
-    """
-    columns: list[Col | None] = list(node.subplan.columns)
-    while isinstance(subplan, ph.ProjectRows):
-        exprs = [column and subplan.exprs[subplan.layout[column.id]] for column in columns]
-        if not all(isinstance(expr, Col) for expr in subplan.exprs):
-            return None
-        columns = [expr if isinstance(expr, Col) else None for expr in exprs]
-        subplan = subplan.input
-    if not (isinstance(subplan, ph.LimitRows) and isinstance(scan := subplan.input, ph.IndexScan)):
-        return None
-    is_single = (
-        node.kind == ApplyKind.SCALAR and isinstance(subplan.limit, Const) and subplan.limit.value == 1
-    )
-    if not (is_single or node.kind.is_lateral) or node.may_fail or subplan.offset or not scan.limit:
-        return None
-    correlation = Correlation(node)
-    if any(map(correlation.is_correlated, (*scan.filters, *scan.limit))) or not any(
-        map(correlation.is_correlated, scan.bounds.exprs())
-    ):
-        return None
-    if (
-        scan.lock
-        or scan.wait_policy
-        or scan.orders_buckets
-        or any(part.kind == KeyPartKind.SKIP for part in scan.bounds.prefix)
-    ):
-        return None
-    bounds = replace(
-        scan.bounds,
-        prefix=tuple(
-            ph.KeyPart(key_part.kind, tuple(map(correlation.over_input, key_part.values)))
-            for key_part in scan.bounds.prefix
-        ),
-        low=tuple(map(correlation.over_input, scan.bounds.low)),
-        high=tuple(map(correlation.over_input, scan.bounds.high)),
-        key_limits=tuple(
-            replace(limit, value=correlation.over_input(limit.value)) for limit in scan.bounds.key_limits
-        ),
-    )
-    inner = replace(scan, bounds=bounds, rows=subplan.rows, cost=subplan.cost)
-    join = lookup_join(JoinKind.INNER if node.kind == ApplyKind.LATERAL else JoinKind.LEFT, below, inner, ())
-    column_sources = zip(node.columns[len(node.input.columns) :], columns, strict=True)
-    layout = below.layout | {
-        column.id: below.width + scan.layout[source.id] for column, source in column_sources if source
-    }
-    return replace(join, layout=layout, nonnull=below.nonnull)
 
 
 def _hashed_subplan(choose: Chooser, node: lo.Apply, per_row_plan: ph.Physical) -> ph.HashedSubPlan | None:

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+import operator
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
-from itertools import islice
+from itertools import islice, repeat
 from operator import concat, itemgetter
 from typing import Any, Final
 
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import require_yield_points
-from txndb.sql.executor.codegen import Batch, Codegen, batch_project, batch_value, is_unbounded
+from txndb.sql.executor.codegen import Batch, Codegen, Row, batch_project, batch_value, is_unbounded
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.operators.base import Operator, Rows, over_given
 from txndb.sql.executor.operators.kept_values import KeptValues
 from txndb.sql.executor.operators.scan import pushed_down
+from txndb.sql.executor.runs import Runs, at_least, held, mapped
 from txndb.sql.executor.scans.accumulate import CellAggregate, initial_source, keeps_values, step_lines
 from txndb.sql.executor.scans.bounds import BoundsCode
 from txndb.sql.executor.scans.pushdown import read_groups
@@ -35,7 +37,7 @@ CALLS_PER_FUNCTION: Final = 16
 
 Groups = dict[Any, list[Any]]
 """The states of each group, by its hashable key."""
-Feed = Callable[[Rows, Iterable[list[Any]], Sequence[Datum], EvalContext], None]
+Feed = Callable[[Sequence[Row], Iterable[list[Any]], Sequence[Datum], EvalContext], None]
 """A function that adds each row to the aggregate states of its group."""
 
 
@@ -91,6 +93,24 @@ class HashAggregate(Operator):
         finally:
             if kept is not None:
                 kept.close()
+
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        inputs = await self.input.collect_each(
+            runs, at_least(enough) if self.ordered and self.values else None
+        )
+        if self.values is not None:
+            return await over_given(self, runs, input=inputs)
+        results = await mapped(runs, inputs, self._only_row, skips_empty=False)
+        return held(runs, results) if self.cells else results
+
+    def _only_row(self, rows: Sequence[Row], params: Sequence[Datum], env: EvalContext) -> Rows:
+        """Aggregate a few rows that are one group."""
+        if self.only_counts:
+            return [(len(rows),) * len(self.finals)]
+        states = self.start()
+        for feed in self.feeds if rows else ():
+            feed(rows, repeat(states), params, env)
+        return [tuple(map(operator.call, self.finals, states))]
 
     async def _feed(
         self, x: ExecContext, kept: KeptValues | None, batch: Rows, states: list[list[Any]]
@@ -223,6 +243,13 @@ class FinalAggregate(Operator):
     key_count: int
     specs: list[tuple[Any, Callable[[Any], Any] | None]]
     """The definition of each aggregate, and the function that deserializes its state."""
+    shares_scan: bool = False
+    """Whether a run has so few rows that it pays to fetch them together with those of other runs."""
+
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        if self.shares_scan:
+            return await self.whole.collect_each(runs, enough)
+        return await super().collect_each(runs, enough)
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         answers = pushed_down(x, self.bounds, self.program)

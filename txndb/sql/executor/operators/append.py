@@ -10,6 +10,7 @@ from txndb.sql.bridge import bridged, interruptible
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows, with_batch
+from txndb.sql.executor.runs import SOME, Runs, give_up, held
 from txndb.sql.large_values import paced_call
 from txndb.sql.plan.expr import Expr
 from txndb.sql.plan.physical import PartitionPruning
@@ -54,6 +55,28 @@ class Append(Operator):
             async for batch in (await self.child(table_id, inner)).batches(inner):
                 yield batch
 
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        """Read the next table of each run in one step. Runs whose scan is the same operator share its requests."""
+        results: list[Rows] = [[] for _ in runs]
+        remaining = {at: iter(await self._scans(run)) for at, run in enumerate(runs)}
+        while remaining:
+            steps: dict[Operator, dict[int, ExecContext]] = {}
+            for at, scans in list(remaining.items()):
+                has_enough = enough and len(results[at]) >= enough
+                if has_enough or runs[at].origin.is_given_up or (scan := next(scans, None)) is None:
+                    del remaining[at]
+                elif enough == SOME and results[at]:  # The consumer may not need another table.
+                    results[at] = give_up(runs[at])
+                else:
+                    steps.setdefault(await self.child(*scan), {})[at] = scan[1]
+                await runs[at].yield_to_loop(2)
+            for child, inner in steps.items():
+                for at, rows in zip(
+                    inner, await child.collect_each(list(inner.values()), enough), strict=True
+                ):
+                    results[at] += rows
+        return held(runs, results)
+
 
 class Bridged(Operator):
     """Runs a child's scan on a greenlet, because its code has yield points that its statement did not know of."""
@@ -62,6 +85,9 @@ class Bridged(Operator):
 
     async def collect(self, x: ExecContext) -> Rows:
         return await bridged(self.input.collect(x))
+
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        return await bridged(self.input.collect_each(runs, enough))
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         batches = self.input.batches(x)

@@ -1,17 +1,20 @@
-"""Evaluates subqueries. One runs for each outer row, or just once if it is uncorrelated or its result can be hashed."""
+"""Evaluates subqueries. One runs for many outer rows together, or just once if it is uncorrelated or can be hashed."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import suppress
 from decimal import Decimal
+from itertools import islice
 from typing import Any, Final
 
 from txndb.exceptions import SqlError, sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Batch, Row
-from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
+from txndb.sql.executor.context import PAUSE_ROWS, ExecContext, Origin
 from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.runs import RUN_ROWS_MAX, Runs, TooManyRowsError, at_least, give_up, held, hold_bytes
 from txndb.sql.executor.spill.accounts import LastingAccount, MemoryAccount
 from txndb.sql.executor.spill.sizes import BATCH_BYTES, HASH_ENTRY_BYTES, rows_bytes, value_bytes
 from txndb.sql.executor.spill.stores import RowStore, ValueSet
@@ -22,14 +25,18 @@ from txndb.sql.types import EvalContext
 
 RUNS_WITHOUT_INDEX: Final = 1
 RUNS_BY_INDEX: Final = 1000
-"""The most outer rows for which a correlated subquery that uses an index is run row by row.
-
-Each such run costs a request, so for more outer rows the subquery is read once in full, into a hash table.
-"""
+"""For more outer rows than this, even a subquery that could use an index is read once in full, into a hash table."""
+RUNS_AT_ONCE: Final = 256
+"""The most outer rows whose runs share their work."""
+RUNS_SHRINKING: Final = 8
+"""If most runs of a group are given up, the next group is smaller by this factor."""
+_WAITING_CLASSES: Final = ("08", "40", "55", "57")
+"""Errors of these classes have nothing to do with one outer row, and repeating the runs could wait again."""
 _SPILLING_KINDS: Final = tuple(
     kind for kind in ApplyKind if kind.is_lateral or kind in (ApplyKind.SET, ApplyKind.LIST)
 )
 SET_BYTES: Final = 500
+RUN_BYTES: Final = 300
 _EMPTY_SET: Final = MemberSet([])
 
 
@@ -105,6 +112,8 @@ class Apply(Operator):
 
     See `logical.Apply`.
     """
+    shares_runs: bool = False
+    """Whether the runs for many rows may share their work. See `txndb.sql.executor.runs`."""
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         memo: dict[Any, Any] = {}
@@ -113,15 +122,114 @@ class Apply(Operator):
             x = x.with_outer((self.first,), (value,))
         keyed = self.keyed
         results = x.lasting_account() if self.kind in _SPILLING_KINDS else None
+        shared_count = 0
+        group_size = RUNS_AT_ONCE if self.shares_runs else 1
         with x.holding() as hold:
             async for batch in self.input.batches(x):
-                if keyed is not None and (keyed in memo or len(memo) + len(batch) > keyed.after):
+                if keyed is not None and (
+                    keyed in memo or len(memo) + shared_count + len(batch) > keyed.after
+                ):
                     if (out := await self._by_key(keyed, x, hold, batch, memo)) is not None:
                         yield out
                         continue
                     keyed = None
-                async for out in self._each(x, hold, results, batch, memo):
-                    yield out
+                keys = self._keys(x, batch)
+                at = 0
+                while at < len(batch):
+                    part = slice(at, at + group_size if group_size > 1 else len(batch))
+                    at = part.stop
+                    tokens = self._tokens(keys[part])
+                    with x.holding() as shared:
+                        ready: dict[Any, Datum] = {}
+                        if group_size > 1 and len(tokens) > 1:
+                            new = {t: key for t, key in zip(tokens, keys[part], strict=True) if t not in memo}
+                            ready = await self._run_together(x, shared, new) if len(new) > 1 else {}
+                            shared_count += len(ready)
+                            if len(new) > max(1, 2 * len(ready)):
+                                group_size = min(group_size, len(new)) // RUNS_SHRINKING
+                        rows = zip(batch[part], keys[part], tokens, strict=True)
+                        async for out in self._each(x, hold, results, rows, memo, ready):
+                            yield out
+
+    def _keys(self, x: ExecContext, batch: Rows) -> Rows:
+        return self.outer(batch, x.params, x.env) if self.outer is not None else [()] * len(batch)
+
+    def _tokens(self, keys: Rows) -> list[Any]:
+        """Return what the results for these outer values are cached under."""
+        if not self.forms:
+            with suppress(TypeError):
+                hash(tuple(keys))
+                return keys
+        return [_memo_key(key, self.forms) for key in keys]
+
+    async def _run_together(
+        self, x: ExecContext, account: MemoryAccount, keys: dict[Any, Row]
+    ) -> dict[Any, Datum]:
+        """Return the results of the runs that were not given up, by the tokens of their keys."""
+        runs = [x.with_outer(self.slots, key) for key in keys.values()]
+        for run in runs:
+            run.origin = Origin(account)
+        try:
+            values = await self._results(runs)
+        except (TooManyRowsError, SqlError) as error:
+            if isinstance(error, SqlError) and error.code[:2] in _WAITING_CLASSES:
+                raise
+            account.clear()
+            return {}
+        outcomes = zip(keys, runs, values, strict=True)
+        return {token: value for token, run, value in outcomes if not run.origin.is_given_up}
+
+    async def _results(self, runs: Runs) -> list[Datum]:
+        """Return what `run_once` would for each run."""
+        kind = self.kind
+        found = await self.subplan.collect_each(runs, 1 if kind == ApplyKind.EXISTS else None) if runs else []
+        if kind.is_lateral:
+            return found
+        if kind == ApplyKind.EXISTS:
+            return list(map(bool, found))
+        if kind == ApplyKind.SCALAR:
+            for run, rows in zip(runs, found, strict=True):
+                if len(rows) > 1:
+                    give_up(run)
+            return [rows[0][0] if rows else None for rows in found]
+        values = [[row[0] for row in rows] for rows in found]
+        return list(map(MemberSet, values)) if kind == ApplyKind.SET else values
+
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        if self.first is not None:
+            values = await self._results(runs)
+            inner = [run.with_outer((self.first,), (value,)) for run, value in zip(runs, values, strict=True)]
+            inputs = await self.input.collect_each(inner, enough)
+            return [[(*row, value) for row in rows] for rows, value in zip(inputs, values, strict=True)]
+        inputs = await self.input.collect_each(runs, at_least(enough) if self.kind.is_lateral else enough)
+        nested: list[ExecContext] = []
+        places: list[int] = []
+        for run, rows in zip(runs, inputs, strict=True):
+            if rows:
+                keys = self._keys(run, rows)
+                known: dict[Any, int] = {}
+                for token, key in zip(self._tokens(keys), keys, strict=True):
+                    if token not in known:
+                        known[token] = len(nested)
+                        nested.append(run.with_outer(self.slots, key) if key else run)
+                    places.append(known[token])
+                await run.yield_to_loop(len(rows))
+        if runs:
+            hold_bytes(runs[0], RUN_BYTES * len(nested))
+        remaining = map((await self._results(nested)).__getitem__, places)
+        if not self.kind.is_lateral:
+            return [[(*row, next(remaining)) for row in rows] for rows in inputs]
+        padding = [(None,) * self.width] if self.kind == ApplyKind.LATERAL_LEFT else []
+        results = []
+        for run, rows in zip(runs, inputs, strict=True):
+            others = list(islice(remaining, len(rows)))
+            if sum(map(len, others)) > RUN_ROWS_MAX:
+                results.append(give_up(run))
+            else:
+                results.append(
+                    [row + extra for row, some in zip(rows, others, strict=True) for extra in some or padding]
+                )
+        return held(runs, results)
 
     async def _by_key(
         self, keyed: HashedSubPlan, x: ExecContext, hold: MemoryAccount, batch: Rows, memo: dict[Any, Any]
@@ -141,18 +249,22 @@ class Apply(Operator):
         x: ExecContext,
         hold: MemoryAccount,
         results: LastingAccount | None,
-        batch: Rows,
+        rows: Iterable[tuple[Row, Row, Any]],
         memo: dict[Any, Any],
+        ready: dict[Any, Datum],
     ) -> AsyncIterator[Rows]:
-        """Run the subplan row by row. The cached results are dropped when they exceed the budget."""
+        """Extend each row, which comes with its key and token, by its result. One that is not `ready` is computed now.
+
+        The cached results are dropped when they exceed the budget.
+        """
         lateral = self.kind.is_lateral
-        keys = self.outer(batch, x.params, x.env) if self.outer is not None else [()] * len(batch)
         out: Rows = []
         size = 0
-        for row, key in zip(batch, keys, strict=True):
-            token = _memo_key(key, self.forms)
+        for row, key, token in rows:
             if token in memo and not self.reruns:
                 value = memo[token]
+            elif token in ready:
+                value = ready[token]
             else:
                 try:
                     value = memo[token] = await self.run_once(x, key, results)

@@ -1,22 +1,36 @@
 """The base of operators, and the simple ones. An operator pulls batches of rows from its inputs.
 
 `collect` returns all rows at once, which saves awaits in short plans; `batches` streams them. An operator implements
-one and inherits the other. A batch is a list of tuples, and its consumer never changes it. An operator that makes new
-values limits the bytes of its batches (`sizes.BATCH_BYTES`).
+one and inherits the other. `collect_each` serves many runs of a correlated subquery. A batch is a list of
+tuples, and its consumer never changes it. An operator that makes new values limits the bytes of its batches
+(`sizes.BATCH_BYTES`).
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from itertools import compress
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Batch, BoundedBatch, Row
 from txndb.sql.executor.codegen import Rows as Rows
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
+from txndb.sql.executor.runs import (
+    SOME,
+    Runs,
+    at_least,
+    give_up,
+    held,
+    hold_bytes,
+    mapped,
+    one_by_one,
+    scattered,
+)
 from txndb.sql.executor.spill.accounts import PinnedRows
-from txndb.sql.executor.spill.sizes import BATCH_BYTES, in_batches, rows_bytes
+from txndb.sql.executor.spill.sizes import BATCH_BYTES, in_batches, rows_bytes, value_bytes
 from txndb.sql.executor.spill.stores import RowStore
 from txndb.sql.plan.logical import check_bound
 from txndb.sql.types import EvalContext
@@ -54,6 +68,38 @@ class Operator(Struct, eq=False):
     def after(self, x: ExecContext, skip: int) -> AsyncIterator[Rows]:
         """Yield the rows in batches, without the first `skip`."""
         return skipping(self.batches(x), skip)
+
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        """Return the rows of each run. Rows beyond `enough` may be left out. See `txndb.sql.executor.runs`."""
+        return await one_by_one(runs, map(self.batches, runs), enough)
+
+
+class Given(Operator):
+    """Emits rows that have been computed already."""
+
+    rows: Rows
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        if self.rows:
+            yield self.rows
+
+
+async def over_given(operator: Operator, runs: Runs, **inputs: list[Rows]) -> list[Rows]:
+    """Run an operator for each run in the ordinary way, but on the given rows of each of its inputs."""
+    sources = (
+        replace(operator, **dict(zip(inputs, map(Given, rows), strict=True))).batches(run)
+        for run, *rows in zip(runs, *inputs.values(), strict=True)
+    )
+    return await one_by_one(runs, sources, None)
+
+
+async def collect_some(
+    operator: Operator, runs: Runs, wanted: Iterable[object], enough: int | None
+) -> list[Rows]:
+    """Like `collect_each`, but skip the runs for which `wanted` is false."""
+    places = list(compress(range(len(runs)), wanted))
+    results = await operator.collect_each([runs[at] for at in places], enough) if places else []
+    return scattered(len(runs), places, results)
 
 
 def skipping(batches: AsyncIterator[Rows], skip: int) -> AsyncIterator[Rows]:
@@ -113,6 +159,13 @@ class Constant(Operator):
         rows: Rows = await x.call(self.make, ())
         return rows
 
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        results = []
+        for run in runs:
+            results.append(rows := self.make((), run.params, run.env))
+            hold_bytes(run, rows_bytes(rows))
+        return results
+
 
 class Generated(Operator):
     """Emits the rows that a function generates on demand."""
@@ -149,6 +202,9 @@ class Filter(Operator):
             if kept:
                 yield kept
 
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        return await mapped(runs, await self.input.collect_each(runs, at_least(enough)), self.keep)
+
 
 class OneTimeFilter(Operator):
     """Emits all rows or none, by a condition that does not depend on the row."""
@@ -160,6 +216,9 @@ class OneTimeFilter(Operator):
         if self.open((), x.params, x.env):
             async for batch in self.input.batches(x):
                 yield batch
+
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        return await collect_some(self.input, runs, [self.open((), x.params, x.env) for x in runs], enough)
 
 
 class Project(Operator):
@@ -185,6 +244,9 @@ class Project(Operator):
         async for batch in self.input.batches(x):
             yield await x.call(self.make, batch)
 
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        return await mapped(runs, await self.input.collect_each(runs, enough), self.make)
+
 
 class WideProject(Operator):
     """A projection that may compute very large values. It splits an input batch so that output batches stay small."""
@@ -200,6 +262,16 @@ class WideProject(Operator):
                 if batch := batch[count:]:
                     await x.yield_to_loop(PAUSE_ROWS)
 
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        results = []
+        for run, batch in zip(runs, await self.input.collect_each(runs, enough), strict=True):
+            rows, count = self.make(batch, run.params, run.env) if batch else (batch, 0)
+            results.append(give_up(run) if count < len(batch) else rows)
+            if rows:
+                hold_bytes(run, value_bytes(rows[-1]) * count)
+                await run.yield_to_loop(count)
+        return results
+
 
 class Limit(Operator):
     """Applies OFFSET and LIMIT. `bounds` is `(r, p, ctx) -> (limit, offset)`."""
@@ -212,10 +284,20 @@ class Limit(Operator):
     The scan is read to its end, which is cheaper than abandoning it.
     """
 
+    def _skip_and_count(self, x: ExecContext) -> tuple[int, int | None]:
+        limit, skip = self.bounds((), x.params, x.env)
+        return check_bound(skip, "OFFSET") or 0, check_bound(limit, "LIMIT")
+
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        bounds = list(map(self._skip_and_count, runs))
+        parts = [slice(skip, None if count is None else skip + count) for skip, count in bounds]
+        ends = [part.stop for part in parts]
+        most = at_least(enough) if None in ends else max(ends, default=SOME)
+        results = await collect_some(self.input, runs, [count != 0 for _, count in bounds], most)
+        return [rows[part] for rows, part in zip(results, parts, strict=True)]
+
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        limit, skip = await x.call(self.bounds, ())
-        skip = check_bound(skip, "OFFSET") or 0
-        left = check_bound(limit, "LIMIT")
+        skip, left = self._skip_and_count(x)
         if left == 0:
             return
         async for batch in self.input.after(x, skip) if skip else self.input.batches(x):
@@ -251,6 +333,9 @@ class LimitWithTies(Operator):
             if end < len(batch):
                 return
 
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        return await over_given(self, runs, input=await self.input.collect_each(runs, SOME))
+
 
 class UnionAll(Operator):
     """Emits the rows of each input in turn."""
@@ -262,6 +347,14 @@ class UnionAll(Operator):
             async for batch in operator.batches(x):
                 yield batch
             await x.yield_to_loop(16)
+
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        results: list[Rows] = [[] for _ in runs]
+        for operator in self.inputs:
+            wanted = [not enough or len(rows) < enough for rows in results]
+            for rows, more in zip(results, await collect_some(operator, runs, wanted, enough), strict=True):
+                rows += more
+        return held(runs, results)
 
 
 class Shared(Operator):

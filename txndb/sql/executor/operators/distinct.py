@@ -8,7 +8,7 @@ from typing import Any
 from txndb.memory.blocks import BlockRef
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.operators.base import Operator, Rows, over_given
 from txndb.sql.executor.operators.partitioned import (
     Entries,
     Positioned,
@@ -17,6 +17,7 @@ from txndb.sql.executor.operators.partitioned import (
     in_input_order,
     positioned,
 )
+from txndb.sql.executor.runs import Runs, at_least
 from txndb.sql.executor.spill.accounts import MemoryAccount
 from txndb.sql.executor.spill.sizes import HASH_ENTRY_BYTES, rows_bytes
 
@@ -27,6 +28,9 @@ class Distinct(Operator):
 
     input: Operator
     key: Batch
+
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        return await over_given(self, runs, input=await self.input.collect_each(runs, at_least(enough)))
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         with x.holding() as hold:

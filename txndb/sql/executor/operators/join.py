@@ -7,9 +7,10 @@ from itertools import repeat
 from typing import Any, Final
 
 from txndb.memory.blocks import BlockRef
+from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.operators.base import Operator, Rows, collect_some, over_given
 from txndb.sql.executor.operators.pairing import Candidates, Marks, Pairing
 from txndb.sql.executor.operators.partitioned import (
     Entries,
@@ -20,6 +21,7 @@ from txndb.sql.executor.operators.partitioned import (
     positioned,
 )
 from txndb.sql.executor.operators.scan import FIRST_ROWS, GROWTH
+from txndb.sql.executor.runs import Runs, at_least, one_by_one
 from txndb.sql.executor.spill.accounts import MemoryAccount
 from txndb.sql.executor.spill.sizes import BATCH_BYTES, HASH_ENTRY_BYTES, rows_bytes
 from txndb.sql.executor.spill.stores import RowStore, pieces_of
@@ -34,6 +36,12 @@ class Join(Operator):
     left: Operator
     right: Operator
     pairing: Pairing
+
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        right = await self.right.collect_each(runs, None)
+        wanted = [rows or self.pairing.keeps_unmatched_left for rows in right]
+        left = await collect_some(self.left, runs, wanted, at_least(enough))
+        return await over_given(self, runs, left=left, right=right)
 
 
 class HashJoin(Join):
@@ -297,15 +305,26 @@ class BatchedJoin(HashJoin, kw_only=True):
                 rows = batch[: size or None]
                 batch = batch[size or len(batch) :]
                 size = min(size * GROWTH, PAUSE_ROWS)
-                keys = await x.call(self.value_keys, rows)
-                values = await x.call(self.values, rows)
-                wanted = [
-                    value for value in dict(zip(keys, values, strict=True)).values() if value is not None
-                ]
+                wanted = self._wanted(x, rows)
                 inner = x.with_outer((self.slot,), (wanted,))
                 rights = self.right.batches(inner) if wanted else streamed([])
                 async for joined in self._join(x, streamed(rows), rights):
                     yield joined
+
+    def _wanted(self, x: ExecContext, rows: Rows) -> list[Datum]:
+        x.work.rows += 2 * len(rows)
+        keys = self.value_keys(rows, x.params, x.env)
+        values = dict(zip(keys, self.values(rows, x.params, x.env), strict=True))
+        return [value for value in values.values() if value is not None]
+
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        lefts = await self.left.collect_each(runs, at_least(enough))
+        wanted = list(map(self._wanted, runs, lefts))
+        inner = [run.with_outer((self.slot,), (values,)) for run, values in zip(runs, wanted, strict=True)]
+        rights = await collect_some(self.right, inner, wanted, None)
+        return await one_by_one(
+            runs, map(self._join, runs, map(streamed, lefts), map(streamed, rights)), None
+        )
 
 
 async def streamed(rows: Rows) -> AsyncIterator[Rows]:

@@ -28,6 +28,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.read_committed import read_committed_view
+from txndb.sql.executor.runs import Runs
 from txndb.sql.executor.table import IndexCodec, table_codec
 from txndb.sql.plan.physical import IndexScan
 from txndb.txn.api import KeyValue, Lock, ReadView, ScanOptions, Span, SpanBatch, Txn, existence_key_of
@@ -117,6 +118,16 @@ class LockingScan(Operator):
 
     def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         return self.input.batches(self.locking.context(x))
+
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        return await self.input.collect_each(in_view(self.locking, runs), enough)
+
+
+def in_view(choice: ViewChoice | None, runs: Runs) -> Runs:
+    """Return the runs with the view that is chosen for a scan."""
+    if choice is None or not runs or (view := choice.context(runs[0]).view) is runs[0].view:
+        return runs
+    return [run.with_view(view) for run in runs]
 
 
 class _LockingView:

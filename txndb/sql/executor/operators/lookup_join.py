@@ -6,26 +6,23 @@ limit or for lack of memory, the left rows that need more of it are then joined 
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
-from itertools import chain, compress
+from collections.abc import AsyncIterator, Callable, Sequence
+from itertools import islice, repeat
 from typing import Any
 
-from txndb.encoding.rows import join_rows
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.executor.operators.locking_scan import ViewChoice
+from txndb.sql.executor.operators.base import Operator, Rows, over_given
+from txndb.sql.executor.operators.locking_scan import ViewChoice, in_view
 from txndb.sql.executor.operators.pairing import Pairing
+from txndb.sql.executor.operators.probes import SharedLookup, find, probes_at_once
 from txndb.sql.executor.operators.scan import (
     FIRST_ROWS,
-    GET_BYTES,
     GET_KEYS_MAX,
     GROWTH,
     SpanScan,
-    filter_tagged,
 )
-from txndb.sql.executor.spill.sizes import rows_bytes
-from txndb.txn.api import Span
+from txndb.sql.executor.runs import Runs, at_least, give_up, one_by_one
 
 Found = list[Sequence[Row] | None]
 """The candidates of each left row, or None if it needs a scan of its own."""
@@ -38,6 +35,8 @@ class LookupJoin(Operator):
     inner: SpanScan
     pairing: Pairing
     locking: ViewChoice | None
+    lookup: Callable[[], SharedLookup] | None = None
+    """In a correlated subquery, this builds the inner scan that many runs share."""
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         inner = self.inner
@@ -52,16 +51,11 @@ class LookupJoin(Operator):
         size = FIRST_ROWS if inner.stops_early else GET_KEYS_MAX
         async for batch in self.left.batches(x):
             at = 0
-            while rows := batch[at : at + min(size, self._keys_at_once())]:
+            while rows := batch[at : at + min(size, probes_at_once(inner))]:
                 at += len(rows)
                 x.env.scans[inner.bounds.target] += len(rows)
                 size = min(size * GROWTH, GET_KEYS_MAX)
-                if wanted == 0:
-                    found: Found = [()] * len(rows)
-                elif inner.point and inner.bounds.is_single:
-                    found = await self._by_keys(reading, rows)
-                else:
-                    found = await self._by_spans(reading, rows, wanted, limit)
+                found = await self._candidates(reading, rows, wanted, limit)
                 alone = found.count(None)
                 if alone * GROWTH > len(rows):
                     limit = limit * GROWTH
@@ -74,14 +68,6 @@ class LookupJoin(Operator):
                 )
                 async for joined in output:
                     yield joined
-
-    def _keys_at_once(self) -> int:
-        inner = self.inner
-        return (
-            (inner.table or inner.entries).keys_at_once
-            if inner.point
-            else GET_KEYS_MAX // inner.bounds.fan_out
-        )
 
     async def _joined(
         self, x: ExecContext, reading: ExecContext, rows: Rows, found: Found, wanted: int | None
@@ -97,100 +83,34 @@ class LookupJoin(Operator):
                     yield joined
             first = end + 1
 
-    async def _by_keys(self, x: ExecContext, rows: Rows) -> Found:
-        key_of = self.inner.bounds.key
-        p = x.params
-        env = x.env
-        keys = [key_of(row, p, env) for row in rows]
-        distinct = list(filter(None, dict.fromkeys(keys)))
-        entries = self.inner.entries
-        fetched: dict[bytes | None, Sequence[Row]] = {}
-        if self.inner.table is not None:
-            async for tags, found in self._rows(x, entries.tagged(x, distinct, distinct)):
-                fetched.update(zip(tags, zip(found), strict=True))
-        elif distinct:
-            values, found = await entries.get(x, distinct)
-            tags, found = filter_tagged(x, entries.keep, list(compress(distinct, values)), found)
-            fetched.update(zip(tags, zip(found), strict=True))
-        return [fetched.get(key, ()) for key in keys]
-
-    async def _by_spans(self, x: ExecContext, rows: Rows, wanted: int | None, limit: int) -> Found:
-        if self.inner.bounds.is_single:
-            listed = [self.inner.bounds.listed(row, x) for row in rows]
-        else:
-            listed = await self._listed(x, rows)
-        spans = sorted(set(chain.from_iterable(filter(None, listed))))
-        number_of = dict(zip(spans, range(len(spans)), strict=True)).__getitem__
-        asked = [None if own is None else list(map(number_of, own)) for own in listed]
-        fetched, cut = await self._read(x, spans, limit)
-        found: Found = []
-        for row, own in zip(rows, asked, strict=True):
-            if own is None:
-                found.append(None)
-                continue
-            if self.inner.reverse:
-                own.reverse()
-            end = next((at for at, number in enumerate(own) if number in cut), None) if cut else None
-            parts = [fetched[number] for number in (own if end is None else own[: end + 1])]
-            others = parts[0] if len(parts) == 1 else list(chain.from_iterable(parts))
-            if wanted and len(others) >= wanted:
-                found.append(others[:wanted])
-            elif end is None or (self.pairing.filters_left and self.pairing.has_match(x, row, others)):
-                found.append(others)
-            else:
-                found.append(None)
+    async def _candidates(self, x: ExecContext, rows: Rows, wanted: int | None, limit: int) -> Found:
+        if wanted == 0:
+            return [()] * len(rows)
+        results, incomplete = await find(self.inner, x, zip(rows, repeat(x)), limit)
+        found: Found = [others[:wanted] for others in results] if wanted else list(results)
+        for at in incomplete:
+            if not ((wanted and len(results[at]) >= wanted) or self._is_settled(x, rows[at], results[at])):
+                found[at] = None
         return found
 
-    async def _listed(self, x: ExecContext, rows: Rows) -> list[list[Span] | None]:
-        """Return the index spans to read for each left row. An entry is None if its spans cannot be listed in
-        advance, or once the total number of spans has reached the limit.
-        """
-        listed: list[list[Span] | None] = []
-        count = 0
-        for row in rows:
-            listed.append(spans := self.inner.bounds.listed(row, x) if count < 2 * GET_KEYS_MAX else None)
-            count += len(spans or ())
-            await x.yield_to_loop(len(spans or ()) + 1)
-        return listed
+    def _is_settled(self, x: ExecContext, left: Row, others: Rows) -> bool:
+        return self.pairing.filters_left and self.pairing.has_match(x, left, others)
 
-    async def _read(self, x: ExecContext, spans: list[Span], limit: int) -> tuple[list[Rows], set[int]]:
-        """Read the spans, and return the rows of each, and the indexes of the spans whose results may be incomplete."""
-        fetched: list[Rows] = [[] for _ in spans]
-        cut: set[int] = set()
-        size = 0
-        async for numbers, rows in self._rows(x, self._entries(x, spans, limit, cut)):
-            for number, row in zip(numbers, rows, strict=True):
-                fetched[number].append(row)
-            size += rows_bytes(rows)
-            if size >= GET_BYTES:
-                cut.update(range(numbers[-1], len(spans)))
-                break
-        return fetched, cut
-
-    async def _entries(
-        self, x: ExecContext, spans: list[Span], limit: int, cut: set[int]
-    ) -> AsyncIterator[tuple[list[int], Rows]]:
-        entries = self.inner.entries
-        counts = [0] * len(spans)
-        async for numbers, pairs in self.inner.pairs(x, spans, limit):
-            for number in numbers if limit else ():
-                counts[number] += 1
-                if counts[number] == limit:
-                    cut.add(number)
-            rows = entries.decode_page(join_rows([value for _, value in pairs]))
-            yield filter_tagged(x, entries.keep, numbers, rows)
-
-    async def _rows(
-        self, x: ExecContext, found: AsyncIterator[tuple[list[Any], Rows]]
-    ) -> AsyncIterator[tuple[list[Any], Rows]]:
-        """Replace index entries by their table rows, unless the index covers the scan.
-
-        Each entry comes with a tag, the key or span that it was read for, which stays with its row.
-        """
-        table = self.inner.table
-        async for tags, entries in found:
-            if table is None:
-                yield tags, entries
-                continue
-            async for piece in table.tagged(x, tags, self.inner.primary_keys(entries)):
-                yield piece
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        pairing = self.pairing
+        lefts = await self.left.collect_each(runs, at_least(enough))
+        if self.lookup is None:
+            return await over_given(self, runs, left=lefts)
+        reading = in_view(self.locking, runs)
+        probes = [(row, run) for run, rows in zip(reading, lefts, strict=True) for row in rows]
+        needs_one = pairing.filters_left and pairing.condition is None
+        found, incomplete = await self.lookup().find(
+            probes, needs_one=needs_one, stops_early=pairing.filters_left
+        )
+        for at in incomplete:
+            row, run = probes[at]
+            if not self._is_settled(run, row, found[at]):
+                found[at] = give_up(run)
+        remaining = iter(found)
+        candidates = [list(islice(remaining, len(rows))) for rows in lefts]
+        return await one_by_one(runs, map(pairing.join, runs, lefts, candidates), None)

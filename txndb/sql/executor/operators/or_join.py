@@ -16,8 +16,9 @@ from typing import Any, NamedTuple
 
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.operators.base import Rows
+from txndb.sql.executor.operators.base import Rows, over_given
 from txndb.sql.executor.operators.join import Join, gathered, streamed
+from txndb.sql.executor.runs import Runs, at_least
 from txndb.sql.executor.spill.accounts import MemoryAccount
 from txndb.sql.executor.spill.sizes import HASH_ENTRY_BYTES
 from txndb.sql.executor.spill.stores import RowStore
@@ -39,6 +40,11 @@ class OrJoin(Join):
     arms: list[Arm]
     batch_params: dict[int, Batch]
     """The array parameters that the right input filters by, each with the function that computes its elements."""
+
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        if self.batch_params:
+            return await over_given(self, runs, left=await self.left.collect_each(runs, at_least(enough)))
+        return await super().collect_each(runs, enough)
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         if not self.batch_params:

@@ -9,7 +9,7 @@ from typing import Any, Final
 from txndb.memory.blocks import BlockRef
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.operators.base import Operator, Rows, over_given
 from txndb.sql.executor.operators.partitioned import (
     Entries,
     Positioned,
@@ -18,6 +18,7 @@ from txndb.sql.executor.operators.partitioned import (
     in_input_order,
     positioned,
 )
+from txndb.sql.executor.runs import Runs
 from txndb.sql.executor.spill.accounts import MemoryAccount
 from txndb.sql.executor.spill.sizes import HASH_ENTRY_BYTES, rows_bytes
 from txndb.sql.executor.spill.stores import RowStore
@@ -37,6 +38,10 @@ class SetOperation(Operator):
     left: Operator
     right: Operator
     key: Batch
+
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        left = await self.left.collect_each(runs, None)
+        return await over_given(self, runs, left=left, right=await self.right.collect_each(runs, None))
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         with x.holding() as hold:

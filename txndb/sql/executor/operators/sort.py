@@ -22,7 +22,8 @@ from txndb.memory.blocks import BlockRef
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Batch, BoundedBatch, Row
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.operators.base import Operator, Rows, over_given
+from txndb.sql.executor.runs import Runs, at_least, mapped
 from txndb.sql.executor.spill.accounts import PART_ROWS, MemoryAccount
 from txndb.sql.executor.spill.sizes import BATCH_BYTES, rows_bytes
 from txndb.sql.types import EvalContext
@@ -354,6 +355,21 @@ class Sort(Operator):
 
     def after(self, x: ExecContext, skip: int) -> AsyncIterator[Rows]:
         return self._sort(x, self.input.batches(x), self._count(x), skip)
+
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        inputs = await self.input.collect_each(
+            runs, at_least(enough) if isinstance(self, IncrementalSort) else None
+        )
+        if self.wide_keys is not None:
+            return await over_given(self, runs, input=inputs)
+        results = await mapped(runs, inputs, self._arranged)
+        if self.wanted is None:
+            return results
+        return [rows[: self._count(run)] for run, rows in zip(runs, results, strict=True)]
+
+    def _arranged(self, rows: Sequence[Row], params: Sequence[Datum], env: EvalContext) -> Rows:
+        keys = [make(rows, params, env) for make in self.keys]
+        return [rows[at] for at in self.order.arrange(keys, len(rows))]
 
     def _count(self, x: ExecContext) -> int | None:
         bounds = (None,) if self.wanted is None else self.wanted((), x.params, x.env)

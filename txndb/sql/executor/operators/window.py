@@ -29,8 +29,9 @@ from txndb.sql.executor.codegen import (
     row_tuple,
 )
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.operators.base import Operator, Rows, over_given
 from txndb.sql.executor.operators.frames import Partition, Ranges, Spans, checked, frames
+from txndb.sql.executor.runs import Runs, at_least
 from txndb.sql.executor.scans.accumulate import builds_value
 from txndb.sql.executor.spill.accounts import MemoryAccount
 from txndb.sql.executor.spill.sizes import in_batches, rows_bytes
@@ -52,6 +53,9 @@ class Window(Operator):
     partition: Batch | None
     peers: Batch | None
     functions: Sequence[Function]
+
+    async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
+        return await over_given(self, runs, input=await self.input.collect_each(runs, at_least(enough)))
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         are_wide = any(function.has_wide_results for function in self.functions)

@@ -1,0 +1,199 @@
+"""A correlated subquery that runs for many outer rows at once has the results and errors of one that runs for each."""
+
+from random import Random
+
+import pytest
+
+from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.sql.harness import Database, run_async
+from txndb.exceptions import SqlError
+from txndb.sql.executor import runs
+from txndb.sql.executor.operators import apply, probes
+
+COLUMNS = "id int, parent int, v int, t text, PRIMARY KEY (id)"
+LAYOUTS = {
+    "plain": ["CREATE TABLE {t} (" + COLUMNS + ")", "CREATE INDEX ON {t} (parent, v)"],
+    "partitioned": [
+        "CREATE TABLE {t} (" + COLUMNS + ") PARTITION BY RANGE (id)",
+        "CREATE TABLE {t}_low PARTITION OF {t} FOR VALUES FROM (MINVALUE) TO (20)",
+        "CREATE TABLE {t}_high PARTITION OF {t} DEFAULT",
+        "CREATE INDEX ON {t} (parent)",
+    ],
+    "co-located": ["CREATE TABLE {t} (" + COLUMNS + ") TABLESPACE shared", "CREATE INDEX ON {t} (parent)"],
+    "sharded": [
+        "CREATE TABLE {t} (" + COLUMNS + ")",
+        "CREATE INDEX ON {t} (parent, v) WITH (bucket_count = 3)",
+    ],
+    "reference": [
+        "CREATE TABLE {t} (" + COLUMNS + ") TABLESPACE txndb_reference",
+        "CREATE INDEX ON {t} (parent)",
+    ],
+}
+ROWS = (
+    "INSERT INTO {t} SELECT g, CASE WHEN g > 40 THEN 3 ELSE nullif(g * 7 % 23, 5) END, nullif(g % 7, 6), 't' || g % 4 "
+    "FROM generate_series(1, 80) g"
+)
+
+
+def schema(layout):
+    tables = [sql.format(t=name) for name in "ab" for sql in (*LAYOUTS[layout], ROWS)]
+    return ["CREATE TABLESPACE shared WITH (bucket_count = 3)", *tables, "ANALYZE"]
+
+
+def draw_rows(rng, outer, depth):
+    """Return a query for the columns `id` and `v` that refers to the aliases `outer`."""
+    own = f"r{len(outer)}"
+    row = rng.choice(outer)
+    key = rng.choice(
+        (
+            *[f"{own}.parent = {outer[-1]}.id"] * 4,
+            f"{own}.id = {outer[-1]}.parent",
+            f"{own}.parent IN ({outer[-1]}.id, {row}.v)",
+            f"{own}.id BETWEEN {outer[-1]}.id AND {outer[-1]}.id + 2",
+            f"{own}.id = ANY (ARRAY[{outer[-1]}.id, {row}.parent])",
+            f"{own}.v = {outer[-1]}.id",
+        )
+    )
+    filters = ("true", "true", f"{own}.v > 2", f"{own}.v >= {row}.v", f"{own}.t <> {row}.t", f"{row}.v < 4")
+    failing = f"6 / ({own}.id - 17) < 9"
+    join = rng.choice(("", "", "", "JOIN", "LEFT JOIN"))
+    joined = join and f"{join} b j ON j.{rng.choice(('id', 'parent'))} = {own}.v AND j.v <> {row}.v"
+    value = rng.choice((f"{own}.v", f"{own}.v + {row}.id", f"rank() OVER (ORDER BY {own}.v)"))
+    if depth:
+        value = f"length({draw_value(rng, [*outer, own], depth - 1)}::text)"
+    condition = failing if rng.random() < 0.05 else rng.choice(filters)
+    query = (
+        f"SELECT {own}.id, {value} AS v FROM {rng.choice('ab')} {own} {joined} WHERE {key} AND {condition}"
+    )
+    limit = f"LIMIT {rng.choice((0, 1, 2, f'{row}.v'))} OFFSET {rng.choice((0, 0, 1))}"
+    return rng.choice(
+        (
+            *[query] * 3,
+            *[f"{query} ORDER BY {rng.choice(('2, 1', '2 DESC, 1 DESC', '1, 2', '1 DESC, 2'))} {limit}"] * 3,
+            f"SELECT DISTINCT v AS id, v FROM ({query}) d",
+            f"SELECT count(*) AS id, v FROM ({query}) g GROUP BY v",
+            f"{query} {rng.choice(('UNION ALL', 'UNION', 'EXCEPT'))} SELECT g, g FROM generate_series(1, {row}.v) g",
+        )
+    )
+
+
+def draw_value(rng, outer, depth):
+    rows = f"({draw_rows(rng, outer, depth)}) s"
+    return rng.choice(
+        (
+            f"(SELECT json_agg(s ORDER BY id, v) FROM {rows})",
+            f"(SELECT count(*) || ' ' || coalesce(sum(DISTINCT v), 0) FROM {rows})",
+            f"ARRAY(SELECT v FROM {rows} ORDER BY id, v)",
+            f"(EXISTS (SELECT FROM {rows}))",
+            f"({outer[-1]}.v IN (SELECT v FROM {rows}))",
+            f"(SELECT v FROM {rows} ORDER BY id, v LIMIT {rng.choice((1, 1, 1, 1, 2))})",
+            f"(CASE WHEN {outer[-1]}.id < 3 THEN (SELECT v FROM {rows}) END)",
+        )
+    )
+
+
+def draw_query(rng):
+    depth = rng.choice((0, 0, 1, 2))
+    if rng.random() < 0.3:
+        lateral = f"{rng.choice(('', 'LEFT'))} JOIN LATERAL ({draw_rows(rng, ['r0'], depth)}) s ON true"
+        return f"SELECT r0.id, s.* FROM a r0 {lateral} WHERE r0.id <= 24 ORDER BY 1, 2, 3"
+    return f"SELECT id, {draw_value(rng, ['r0'], depth)} FROM a r0 WHERE id <= 24 ORDER BY id"
+
+
+async def outcome(session, sql):
+    try:
+        return list((await session.execute(sql)).rows)
+    except SqlError as error:
+        return error.code
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_random_subqueries_have_the_same_results_with_and_without_sharing(layout, monkeypatch):
+    async def run():
+        session = await Database().session()
+        for sql in schema(layout):
+            await session.execute(sql)
+        await session.execute("SET enable_seqscan = off")
+        rng = Random(layout)
+        for _ in range(10):
+            query = draw_query(rng)
+            monkeypatch.setattr(apply, "RUNS_AT_ONCE", 1)
+            expected = await outcome(session, query)
+            assert isinstance(expected, list) or expected in ("21000", "22012"), query
+            for at_once, rows_max in ((256, 1024), (7, 3)):
+                monkeypatch.setattr(apply, "RUNS_AT_ONCE", at_once)
+                for module in (runs, probes):
+                    monkeypatch.setattr(module, "RUN_ROWS_MAX", rows_max)
+                assert await outcome(session, query) == expected, query
+
+    run_async(run())
+
+
+NESTED = (
+    "SELECT id, (SELECT json_agg(json_build_array(b.t, ARRAY(SELECT c.t FROM a c WHERE c.parent = b.id "
+    "ORDER BY c.t LIMIT 2))) FROM b WHERE b.parent = a.id) FROM a"
+)
+
+
+def world_with(layout):
+    world = LeaseWorld()
+    more = "INSERT INTO {} SELECT g, g, 1, 't' FROM generate_series(1001, 3000) g"
+    world.at(1, *schema(layout), more.format("a"), more.format("b"), "ANALYZE")
+    return world
+
+
+@pytest.mark.parametrize(("layout", "most"), [("plain", 5), ("partitioned", 10), ("co-located", 15)])
+def test_nested_page_needs_a_few_requests_for_each_level(layout, most, monkeypatch):
+    world = world_with(layout)
+    session = world.connect(2)
+    page = NESTED + " WHERE id BETWEEN 1001 AND 1200"
+    for _ in range(2):  # The first executions learn how wide the rows are.
+        assert len(world.execute(session, page)) == 200
+    requests = []
+    call = world.node(2).call
+    monkeypatch.setattr(world.node(2), "call", lambda *request: requests.append(request) or call(*request))
+    world.execute(session, page)
+    assert 0 < len(requests) <= most
+    plan = [line.strip() for (line,) in world.execute(session, "EXPLAIN ANALYZE " + page)]
+    assert plan.count("Shared Loops: 200") >= 2
+
+
+def test_write_skew_through_shared_runs_is_prevented():
+    world = world_with("plain")
+    insert = (
+        "INSERT INTO b SELECT id + {}, id FROM a WHERE id BETWEEN 60 AND 70 "
+        "AND cardinality(ARRAY(SELECT t FROM b WHERE b.parent = a.id)) = 0"
+    )
+    first = world.connect(2)
+    world.execute(first, "BEGIN", insert.format(5000))
+    second = world.start(world.connect(3).execute(insert.format(6000)))
+    world.wait(0.1)
+    world.execute(first, "COMMIT")
+    world.finish(second)
+    assert world.at(1, "SELECT count(*) FROM b WHERE parent BETWEEN 60 AND 70") == [(11,)]
+
+
+def test_runs_that_need_too_much_memory_together_are_done_alone(monkeypatch):
+    monkeypatch.setattr(runs, "SHARED_BYTES_MAX", 100_000)
+
+    async def run():
+        session = await Database().session()
+        for sql in schema("plain"):
+            await session.execute(sql)
+        wide = "SELECT length((SELECT repeat(t, 10000) FROM b WHERE b.id = a.id ORDER BY t LIMIT 1)) FROM a"
+        return await outcome(session, wide)
+
+    assert run_async(run()) == [(20000,)] * 80
+
+
+def test_volatile_calls_and_row_locks_are_not_shared():
+    async def run():
+        session = await Database().session()
+        for sql in (*schema("plain"), "CREATE SEQUENCE s", "SET enable_seqscan = off"):
+            await session.execute(sql)
+        for rest in ("nextval('s') FROM b WHERE b.id = a.id", "v FROM b WHERE b.id = a.id FOR UPDATE"):
+            plan = await outcome(session, f"EXPLAIN ANALYZE SELECT ARRAY(SELECT {rest}) FROM a")
+            assert "SubPlan" in str(plan) and "Shared Loops" not in str(plan)
+        return await outcome(session, "SELECT currval('s')")
+
+    assert run_async(run()) == [(80,)]
