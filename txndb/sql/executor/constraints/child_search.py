@@ -201,8 +201,9 @@ class TableSearch:
         self, removed: RemovedKeys, x: ExecContext, lock: Lock, *, needs_one: bool
     ) -> AsyncIterator[Rows]:
         is_exact = self._depth == len(self._parent_column)
+        shares_requests = not is_exact or (len(removed) > 1 and not needs_one)
         # The children of a reference table do not lock its existence keys.
-        if not is_exact and txn_of(x).may_use_guards and not self._reference.parent.table.is_reference:
+        if shares_requests and txn_of(x).may_use_guards and not self._reference.parent.table.is_reference:
             return self.find_guarded(removed, None, x, lock)
         if self._index is None:
             return self._lock_table(removed, x, lock)
