@@ -210,6 +210,10 @@ class BindContext:
     """The innermost expression that is being bound."""
     is_as_stored = False
     """Whether the statement's own syntax must be bound as in a stored definition, which it will become or match."""
+    inlining: tuple[int, ...] | None = None
+    """The ids of the SQL functions whose bodies are being bound in place, or None where calls must stay calls."""
+    query_binder: Callable[[BindContext], Any] | None = None
+    """Makes the `QueryBinder` of such a body, which is in a layer above that of expressions."""
     is_in_older_routine = False
     """Whether the statement belongs to a routine that lacks a `Correction`, because an index may hold its results."""
 
@@ -242,6 +246,8 @@ class BindContext:
         """The CTEs that nothing has referenced so far, each with the CTEs that it may see."""
         self.relations: dict[int, None] = {}
         """The ids of the relations and functions that the statement references."""
+        self.defining_functions: dict[int, bool] = {}
+        """Whether the tables' definitions use a function, for those that could otherwise be inlined."""
         self.scanned_tables: set[int] = set()
         """The ids of the tables that the statement reads, including their partitions and children."""
         self.hierarchies: set[Hierarchy] = set()
@@ -375,8 +381,11 @@ class BindContext:
         self.outer_count += 1
         return OUTER_PARAM + self.outer_count - 1
 
-    def param(self, index: int, position: int = 0) -> Param:
+    def param(self, index: int, position: int = 0) -> Expr:
         """Bind the client's parameter `$index` (from 1). Raise 42P02 if the client supplies none."""
+        if self.variables is not None and self.variables.values is not None:
+            value: Expr = self.variables.values[index - 1]
+            return value
         if (
             index < 1
             or self.params_absent

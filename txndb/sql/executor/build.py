@@ -112,7 +112,9 @@ class Builder:
         """Return a code generator for the rows of `node`."""
         if node is None:
             return Codegen({}, self.param_count)
-        return Codegen(node.layout, self.param_count, node.nonnull)
+        gen = Codegen(node.layout, self.param_count, node.nonnull)
+        gen.is_steady = not self.effects.possible
+        return gen
 
     def build(self, node: ph.Physical) -> ops.Operator:
         """Build the operator of a physical node."""

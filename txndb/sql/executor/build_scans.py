@@ -59,11 +59,11 @@ class ScanBuilder:
 
     def gen(self, rows: ph.Physical | None) -> Codegen:
         """Return a code generator for the rows of a node."""
-        return (
-            Codegen({}, self.param_count)
-            if rows is None
-            else Codegen(rows.layout, self.param_count, rows.nonnull)
-        )
+        if rows is None:
+            return Codegen({}, self.param_count)
+        gen = Codegen(rows.layout, self.param_count, rows.nonnull)
+        gen.is_steady = True
+        return gen
 
     @property
     def reads_all(self) -> bool:

@@ -62,6 +62,7 @@ from txndb.sql.plan.expr import (
     Param,
     Quantified,
     Subscript,
+    is_volatile,
     walk,
 )
 from txndb.sql.plan.routine_call import RoutineCall
@@ -155,6 +156,8 @@ class Codegen:
         self._guards = 0
         self.may_yield = True
         """Whether the code may pause at yield points. Code that runs at a leaseholder may not."""
+        self.is_steady = False
+        """Whether nothing with side effects runs between two rows, so that a stable function keeps its result."""
         self.repeats = bool(layout)
         """Whether the source runs for many rows, so that it pays to compute invariant calls only once."""
         self._nodes = 0
@@ -317,7 +320,7 @@ class Codegen:
             alike.append((expr, name))
             self.preamble.append(f"{name} = {source}")
             return name
-        if self.repeats and is_invariant(expr):
+        if self.repeats and is_invariant(expr, is_steady=self.is_steady):
             self.repeats = False
             source = self._plain_call(expr)
             self.repeats = True
@@ -659,10 +662,17 @@ def cannot_fail(cast: Call) -> bool:
     return target.kind in (ValueKind.DECIMAL, ValueKind.FLOAT) or target.length >= source.length
 
 
-def is_invariant(expr: Expr) -> bool:
+def is_invariant(expr: Expr, *, is_steady: bool = False) -> bool:
     """Whether a small expression has the same value for all rows, and computing it has no effect but an error."""
     nodes = list(islice(walk(expr), SMALL_NODES + 1)) if not isinstance(expr, Col) else [expr]
-    return len(nodes) <= SMALL_NODES and all(map(_is_fixed, nodes))
+    return len(nodes) <= SMALL_NODES and all(
+        _is_fixed(node) or (is_steady and _is_stable(node)) for node in nodes
+    )
+
+
+def _is_stable(node: Expr) -> bool:
+    is_call = isinstance(node, Call) and (isinstance(node.fn, RoutineCall) or node.name == "current_setting")
+    return is_call and not is_volatile(node)
 
 
 def _is_fixed(node: Expr) -> bool:

@@ -103,6 +103,9 @@ def plan_statement(
     if bind_context.variables is not None:
         node = bind_context.variables.prepared(bind_context, node)
         bind_context.is_in_older_routine = bind_context.variables.corrections < ALL_CORRECTIONS
+    if to_run and bind_context.resolver is None:
+        bind_context.inlining = ()
+        bind_context.query_binder = QueryBinder
     if for_cursor and isinstance(node, ast.Query):
         bind_context.cursor_query = node
     bind_context.plan_modifying_cte = partial(_bind_modification, bind_context)

@@ -14,6 +14,7 @@ from txndb.exceptions import SqlError, TxndbError, sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.releases.versions import Since
 from txndb.sql.binder.definitions.former_catalog import former_order
+from txndb.sql.binder.query.inlined_functions import inlined_rows
 from txndb.sql.binder.query.json_table import bind_json_table, is_json_table
 from txndb.sql.binder.scalar import functions as fns
 from txndb.sql.binder.scalar.calls import bind_routine
@@ -70,10 +71,14 @@ def _bind_functions(
         if item.definitions
         else None
     )
+    flags = st.calls, st.shares_snapshot
     parts = [part for call in (first, *item.more_calls) for part in _bind(exprs, item, call, defined)]
     results = [result for part in parts for result in part.results]
     if len(results) == 1 and results[0][1] == _name(first):  # other functions name their own result
         results = [(results[0][0], alias)]
+    if len(parts) == 1 and parts[0].maker == CATALOG_ROWS and not (item.ordinality or item.definitions):
+        if (rows := inlined_rows(exprs, parts[0].args[0], results[0][1], flags)) is not None:
+            return rows, [column.name for column in rows.columns], alias, [results[0][0]]
     columns = tuple(st.new_col(*result) for result in results)
     if item.ordinality:
         columns += (st.new_col(INT8, "ordinality", nullable=False),)

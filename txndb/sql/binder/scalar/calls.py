@@ -17,6 +17,7 @@ from txndb.sql.binder.scalar.coerce import coerce, retype, type_display
 from txndb.sql.binder.scalar.collations import input_collation, under_collation, with_derived_collation
 from txndb.sql.binder.scalar.domains import domain_of
 from txndb.sql.binder.scalar.fields import field_at
+from txndb.sql.binder.scalar.function_bodies import inlined_value
 from txndb.sql.binder.scalar.functions import CATALOG_ROWS, argument_names, make_range
 from txndb.sql.binder.scalar.overloads import Overload, callable_functions, choose_overload, concrete_types
 from txndb.sql.binder.scalar.revisions import stored_version
@@ -224,14 +225,16 @@ def _call(
     )
     function_version = stored_version(st).major if st.binds_definition or function.is_immutable else 0
     routine = RoutineCall(function.id, types, result, written, inherited, function_version)
-    st.calls = True
-    st.may_write |= function.effective_volatility == "v"
-    st.shares_snapshot |= function.effective_volatility != "v"
     schema = st.catalog.by_id(function.schema_id)
     name = f"{schema.name if schema else ''}.{function.name}"
     call = Call(
         result, name, tuple(inputs), routine, None, function.strict, function.effective_volatility, "session"
     )
+    if (body := inlined_value(st, function, call)) is not None:
+        return body
+    st.calls = True
+    st.may_write |= function.effective_volatility == "v"
+    st.shares_snapshot |= function.effective_volatility != "v"
     return _as_set(call, node) if function.returns_set else call
 
 

@@ -52,6 +52,8 @@ class Variables(msgspec.Struct, frozen=True):
     """The last `Correction` that the routine's expressions have."""
     trigger_rows: tuple[tuple[int, int | None], ...] = ()
     """The slots of NEW and OLD, each with the slot of its table's oid, or with None if the row is not stored."""
+    values: Sequence[Expr] | None = None
+    """The arguments of a function that is inlined as a subquery. They stand for its variables."""
 
     def resolve(self, st: BindContext, node: ast.ColumnRef, column: Callable[[], Expr]) -> Expr:
         """Resolve a name to a variable or a column. `column` returns the column of that name, or raises."""
@@ -92,6 +94,10 @@ class Variables(msgspec.Struct, frozen=True):
         """Return the variable that a name begins with, and the field that follows, if any."""
         for count in (len(parts), len(parts) - 1):
             slot = self.slots.get(parts[:count])
+            if slot is not None and self.values is not None:
+                if count == len(parts) or self.values[slot].type.kind == ValueKind.RECORD:
+                    return self.values[slot], parts[count:]
+                continue
             type_ = None if slot is None else st.param_types[slot]
             if (
                 slot is not None

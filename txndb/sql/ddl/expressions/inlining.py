@@ -14,13 +14,13 @@ from txndb.exceptions import FeatureNotSupportedError, SqlError
 from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.query.queries import QueryBinder
 from txndb.sql.binder.scalar.coerce import coerce
+from txndb.sql.binder.scalar.function_bodies import calls_in, has_simple_header, is_strict, single_expression
 from txndb.sql.binder.scalar.variables import Variables, argument_slots
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, FunctionDesc
 from txndb.sql.parse import ast, parse
 from txndb.sql.plan.canonical import canonical
-from txndb.sql.plan.expr import Call, Const, Expr, InList, IsDistinct, Not, Param, Quantified, walk
-from txndb.sql.plan.logical import Project
+from txndb.sql.plan.expr import Const, Expr
 from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import type_by_oid
@@ -39,10 +39,10 @@ def inlined_functions(st: BindContext, function: FunctionDesc, depth: int = 0) -
         body = _bind_body(st, function)
     except (SqlError, FeatureNotSupportedError):
         return None
-    if body is None or (function.strict and not _is_strict(body, len(function.inputs))):
+    if body is None or (function.strict and not is_strict(body, len(function.inputs))):
         return None
     functions = [function]
-    for call in _calls_in(body):
+    for call in calls_in(body):
         if isinstance(call.fn, RoutineCall):
             callee = st.catalog.by_id(call.fn.function_id)
             inlined = inlined_functions(st, callee, depth + 1) if isinstance(callee, FunctionDesc) else None
@@ -58,15 +58,13 @@ def _may_be_inlined(function: FunctionDesc) -> bool:
     has_pseudo_type = any(
         type_by_oid(one.type_oid).category == "P" for one in (*function.arguments, function.result)
     )
-    has_own_context = function.security == "definer" or bool(function.settings)
-    is_scalar = function.kind == "function" and not function.returns_set
-    return function.language == "sql" and is_scalar and not (has_pseudo_type or has_own_context)
+    return has_simple_header(function) and not (function.returns_set or has_pseudo_type)
 
 
 def _bind_body(outer: BindContext, function: FunctionDesc) -> Expr | None:
     """Bind the expression that a function's body consists of, or return None if it is more than that."""
     statements = restore(outer.catalog, function.sql_body) if function.sql_body else parse(function.body)
-    if len(statements) != 1 or not isinstance(statements[0], ast.Query) or statements[0].with_:
+    if len(statements) != 1 or not isinstance(statements[0], ast.Query):
         return None
     info = replace(outer.info, database_id=function.database_id, search_path=(), role_id=ROOT_ROLE_ID)
     types = [type_by_oid(argument.type_oid) for argument in function.inputs]
@@ -75,28 +73,6 @@ def _bind_body(outer: BindContext, function: FunctionDesc) -> Expr | None:
     query = st.variables.prepared(st, statements[0])
     assert isinstance(query, ast.Query)
     plan, _ = QueryBinder(st).bind_query(query, Scope())
-    if not (isinstance(plan, Project) and len(plan.exprs) == 1) or st.session_value_count:
+    if (body := single_expression(query, plan)) is None or st.session_value_count:
         return None
-    if (
-        plan.input.columns
-        or plan.input.inputs()
-        or not isinstance(query.body, ast.Select)
-        or query.body.from_
-    ):
-        return None
-    return coerce(st, plan.exprs[0], type_by_oid(function.result.type_oid), Coercion.ASSIGNMENT)
-
-
-def _calls_in(body: Expr) -> list[Call]:
-    parts = (part.equal if isinstance(part, IsDistinct) else part for part in walk(body))
-    return [part for part in parts if isinstance(part, Call)]
-
-
-def _is_strict(body: Expr, input_count: int) -> bool:
-    """Whether a body gives NULL for any NULL argument. Only then does PostgreSQL inline a STRICT function."""
-    parts = list(walk(body))
-    used = {part.index for part in parts if isinstance(part, Param)}
-    return len(used) == input_count and all(
-        part.strict if isinstance(part, Call) else isinstance(part, Const | Param | Not | InList | Quantified)
-        for part in parts
-    )
+    return coerce(st, body, type_by_oid(function.result.type_oid), Coercion.ASSIGNMENT)

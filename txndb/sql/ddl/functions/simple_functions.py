@@ -1,18 +1,19 @@
 """Lets indexes, generated columns and partition keys use simple SQL functions that are not marked IMMUTABLE.
 
-PostgreSQL inlines such a function, and judges its body (`expressions.inlining`). txndb goes on calling it. So once a
-definition uses the function, it is treated as immutable (`FunctionDesc.has_immutable_body`), and every change of a
+PostgreSQL inlines such a function, and judges its body (`expressions.inlining`). In txndb, definitions call it.
+So once one uses the function, it is treated as immutable (`FunctionDesc.has_immutable_body`), and every change of a
 function is checked to keep that true.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
 from txndb.exceptions import sql_error
 from txndb.exceptions.sqlstate import SqlState
+from txndb.sql.binder.scalar.function_bodies import ids_in_definitions
 from txndb.sql.catalog.descriptors import FunctionDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.visibility import signature_of
@@ -26,8 +27,8 @@ def follow_function_bodies(c: DdlContext, before: Catalog) -> None:
     database_ids = {one.database_id for pair in changes for one in pair if isinstance(one, FunctionDesc)}
     for was, table in changes:
         if isinstance(table, TableDesc):
-            earlier_ids = set(_used_ids(was)) if isinstance(was, TableDesc) else set()
-            for function in map(c.catalog.by_id, sorted(set(_used_ids(table)) - earlier_ids)):
+            earlier_ids = set(ids_in_definitions(was)) if isinstance(was, TableDesc) else set()
+            for function in map(c.catalog.by_id, sorted(set(ids_in_definitions(table)) - earlier_ids)):
                 if isinstance(function, FunctionDesc) and not function.is_immutable:
                     _mark(c, inlined_functions(c.statement(), function) or ())
     for database_id in sorted(database_ids):
@@ -37,14 +38,6 @@ def follow_function_bodies(c: DdlContext, before: Catalog) -> None:
     for was, function in changes:
         if isinstance(was, FunctionDesc) and isinstance(function, FunctionDesc):
             _warn_if_mutable(c, was, function)
-
-
-def _used_ids(table: TableDesc) -> Iterator[int]:
-    """Yield the ids of the objects that those definitions of a table use which must be immutable."""
-    for column in table.columns:
-        yield from column.generated.used_ids if column.generated else ()
-    for part in table.partition_key:
-        yield from part.expression.used_ids
 
 
 def _mark(c: DdlContext, functions: Iterable[FunctionDesc]) -> None:
@@ -87,6 +80,6 @@ def _warn_if_mutable(c: DdlContext, was: FunctionDesc, function: FunctionDesc) -
 def _table_that_uses(c: DdlContext, function: FunctionDesc) -> TableDesc | None:
     """Return a table that needs the function to be immutable, if there is one."""
     for table in c.catalog.dependents(function.id):
-        if isinstance(table, TableDesc) and function.id in _used_ids(table):
+        if isinstance(table, TableDesc) and function.id in ids_in_definitions(table):
             return table
     return None

@@ -1,0 +1,188 @@
+"""Binds the body of a simple SQL function in the place of its call, where PostgreSQL does.
+
+    with_tax(price)                     => round(price * 1.19, 2)
+    FROM posts_above(100) WHERE id = 7  => FROM (SELECT * FROM posts WHERE score >= 100) WHERE id = 7
+
+A body is first bound in a context of its own. If anything is wrong with it, such as a missing privilege, the call stays
+a call, and fails when it runs. The plan depends on the function and on all that its body names, as on any other object.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import Final
+
+from txndb.exceptions import SqlError
+from txndb.sql.binder.definitions.restorer import restore
+from txndb.sql.binder.scalar.coerce import coerce, retype
+from txndb.sql.binder.scalar.variables import Variables, argument_slots
+from txndb.sql.binder.scope import BindContext, Scope
+from txndb.sql.catalog.acl.lists import EXECUTE
+from txndb.sql.catalog.descriptors import FunctionDesc, TableDesc
+from txndb.sql.parse import ast, parse
+from txndb.sql.plan.expr import (
+    Aggregate,
+    Call,
+    Const,
+    Expr,
+    InList,
+    IsDistinct,
+    Not,
+    Operand,
+    Param,
+    Quantified,
+    SetCall,
+    is_volatile,
+    transform,
+    walk,
+)
+from txndb.sql.plan.logical import Logical, Project
+from txndb.sql.plan.routine_call import RoutineCall
+from txndb.sql.types.casts import Coercion
+from txndb.sql.types.corrections import ALL_CORRECTIONS, AS_STATEMENT
+from txndb.sql.types.representations import ValueKind
+
+DEPTH_MAX: Final = 4
+"""How many inlined functions may be nested."""
+BODY_CHARS_MAX: Final = 10_000
+REPEATED_NODES_MAX: Final = 4
+"""The size of the largest argument that may be computed once for each of its uses."""
+_VOLATILITIES: Final = "isv"
+
+
+def inlined_value(st: BindContext, function: FunctionDesc, call: Call) -> Expr | None:
+    """Return the expression that a call stands for, or None."""
+    if function.returns_set or call.type.kind == ValueKind.RECORD or call.type.category == "P":
+        return None
+    if (tried := try_body(st, function, call)) is None:
+        return None
+    inner, query, plan = tried
+    if (body := single_expression(query, plan)) is None or inner.outer_count or inner.scanned_tables:
+        return None
+    try:
+        body = retype(coerce(inner, body, call.type, Coercion.ASSIGNMENT), call.type)
+    except SqlError:
+        return None
+    volatility = max((part.volatility for part in calls_in(body)), key=_VOLATILITIES.index, default="i")
+    if volatility == "v" or (volatility == "s" and function.volatility == "i"):
+        return None
+    has_lists = any(isinstance(part, InList | Quantified) for part in walk(body))  # 1 IN (1, NULL) is true.
+    if function.strict and (has_lists or not is_strict(body, len(call.args))):
+        return None
+    uses = Counter(part.index for part in walk(body) if isinstance(part, Param))
+    if any(uses[at] > 1 and len(list(walk(arg))) > REPEATED_NODES_MAX for at, arg in enumerate(call.args)):
+        return None
+    st.relations |= inner.relations
+    st.session_value_count += inner.session_value_count
+    for flag in ("calls", "shares_snapshot", "needs_own_transaction", "reads_catalog", "resolves_names"):
+        setattr(st, flag, getattr(st, flag) or getattr(inner, flag))
+    return transform(body, lambda part: call.args[part.index] if isinstance(part, Param) else None)
+
+
+def try_body(
+    st: BindContext, function: FunctionDesc, call: Call
+) -> tuple[BindContext, ast.Query, Logical] | None:
+    """Bind a function's body apart from the statement, if it is one query that only reads, and may be inlined."""
+    routine = call.fn
+    assert isinstance(routine, RoutineCall)
+    if not (_may_be_inlined(st, function, routine) and all(map(_may_be_moved, call.args))):
+        return None
+    types = [
+        type_ for type_, formal in zip(routine.types, function.arguments, strict=True) if formal.mode in "ibv"
+    ]
+    inner = BindContext(st.catalog, st.info, st.virtual, list(types), st.context)
+    inner.variables = Variables(argument_slots(function.name, function.inputs), len(types))
+    inner.inlining = (*(st.inlining or ()), function.id)
+    try:
+        statements = (
+            restore(st.catalog, function.sql_body, None, AS_STATEMENT)
+            if function.sql_body
+            else parse(function.body)
+        )
+        if len(statements) != 1 or not isinstance(statements[0], ast.Query):
+            return None
+        query = inner.variables.prepared(inner, statements[0])
+        assert isinstance(query, ast.Query)
+        inner.is_top = False
+        assert st.query_binder is not None
+        inner.query_binder = st.query_binder
+        plan, _ = st.query_binder(inner).bind_query(query, Scope())
+        inner.required_privileges.check_all()
+    except SqlError:
+        return None
+    does_more = inner.may_write or inner.has_effects or inner.locking_query_count or inner.as_of_clauses
+    return None if does_more else (inner, query, plan)
+
+
+def _may_be_inlined(st: BindContext, function: FunctionDesc, call: RoutineCall) -> bool:
+    if st.inlining is None or st.is_as_stored or len(st.inlining) >= DEPTH_MAX or function.id in st.inlining:
+        return False
+    semantics = st.context.semantics
+    is_stored = function.is_immutable or semantics.is_stored
+    return (
+        has_simple_header(function)
+        and len(function.body) <= BODY_CHARS_MAX
+        and not any(result.domain_id for result in (function.result, *function.outputs))
+        and call.function_version in (0, semantics.major)
+        and not (is_stored and function.corrections < ALL_CORRECTIONS)
+        and st.required_privileges.user.has(function, EXECUTE)
+        and not (function.is_immutable and _is_in_definitions(st, function))
+    )
+
+
+def has_simple_header(function: FunctionDesc) -> bool:
+    """Whether a routine is a SQL function that runs with its caller's role and settings."""
+    has_own_context = function.security == "definer" or bool(function.settings)
+    return function.language == "sql" and function.kind == "function" and not has_own_context
+
+
+def _may_be_moved(arg: Expr) -> bool:
+    return not (
+        is_volatile(arg) or any(isinstance(part, Aggregate | Operand | SetCall) for part in walk(arg))
+    )
+
+
+def _is_in_definitions(st: BindContext, function: FunctionDesc) -> bool:
+    """Whether one of the statement's tables has an index or a partition key that uses the function.
+
+    Its calls must then stay calls, so that they match. The first answer holds, so that equal calls stay equal.
+    """
+    if function.id not in st.defining_functions:
+        tables = map(st.catalog.by_id, st.scanned_tables.union(st.relations))
+        st.defining_functions[function.id] = any(
+            function.id in ids_in_definitions(table) for table in tables if isinstance(table, TableDesc)
+        )
+    return st.defining_functions[function.id]
+
+
+def ids_in_definitions(table: TableDesc) -> Iterator[int]:
+    """Yield the ids of the objects that those definitions of a table use which must be immutable."""
+    for column in table.columns:
+        yield from column.generated.used_ids if column.generated else ()
+    for part in table.partition_key:
+        yield from part.expression.used_ids
+
+
+def single_expression(query: ast.Query, plan: Logical) -> Expr | None:
+    """Return the value of a query that is no more than `SELECT expression`, and otherwise None."""
+    if not (isinstance(plan, Project) and len(plan.exprs) == 1) or plan.input.columns or plan.input.inputs():
+        return None
+    return (
+        None if query.with_ or not isinstance(query.body, ast.Select) or query.body.from_ else plan.exprs[0]
+    )
+
+
+def calls_in(body: Expr) -> list[Call]:
+    parts = (part.equal if isinstance(part, IsDistinct) else part for part in walk(body))
+    return [part for part in parts if isinstance(part, Call)]
+
+
+def is_strict(body: Expr, input_count: int) -> bool:
+    """Whether a body gives NULL for any NULL argument. Only then does PostgreSQL inline a STRICT function."""
+    parts = list(walk(body))
+    used = {part.index for part in parts if isinstance(part, Param)}
+    return len(used) == input_count and all(
+        part.strict if isinstance(part, Call) else isinstance(part, Const | Param | Not | InList | Quantified)
+        for part in parts
+    )
