@@ -197,3 +197,23 @@ def test_volatile_calls_and_row_locks_are_not_shared():
         return await outcome(session, "SELECT currval('s')")
 
     assert run_async(run()) == [(80,)]
+
+
+@pytest.mark.parametrize("level", ["SERIALIZABLE", "READ COMMITTED"])
+def test_cascade_searches_for_the_children_of_all_parents_together(level, monkeypatch):
+    world = LeaseWorld()
+    world.at(
+        1,
+        "CREATE TABLE p (id int PRIMARY KEY)",
+        "CREATE TABLE c (id int PRIMARY KEY, p int REFERENCES p ON DELETE CASCADE)",
+        "CREATE INDEX ON c (p)",
+        "INSERT INTO p SELECT generate_series(1, 101)",
+        "INSERT INTO c SELECT g, 1 + g % 101 FROM generate_series(1, 202) g",
+    )
+    session = world.connect(2)
+    requests = []
+    call = world.node(2).call
+    monkeypatch.setattr(world.node(2), "call", lambda *request: requests.append(request) or call(*request))
+    world.execute(session, f"BEGIN ISOLATION LEVEL {level}", "DELETE FROM p WHERE id <= 100", "COMMIT")
+    assert len(requests) < 20
+    assert world.at(1, "SELECT p FROM c") == [(101,), (101,)]

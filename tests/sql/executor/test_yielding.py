@@ -62,7 +62,7 @@ def test_sort_that_yields_to_the_event_loop_is_correct_and_stable() -> None:
 
 def test_repeated_empty_scans_yield_to_the_event_loop() -> None:
     async def run() -> int:
-        sql = "SELECT count(*) FROM generate_series(1, 320) g, LATERAL (SELECT FROM empty WHERE a = g OFFSET 0) e"
+        sql = "SELECT count(*) FROM generate_series(1, 320) g, LATERAL (SELECT random() FROM empty WHERE a = g) e"
         return (await turns_during(sql, "CREATE TABLE empty (a int)"))[0]
 
     assert run_async(run()) >= 20

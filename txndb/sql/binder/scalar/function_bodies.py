@@ -24,6 +24,7 @@ from txndb.sql.parse import ast, parse
 from txndb.sql.plan.expr import (
     Aggregate,
     Call,
+    Col,
     Const,
     Expr,
     InList,
@@ -138,8 +139,10 @@ def has_simple_header(function: FunctionDesc) -> bool:
 
 
 def _may_be_moved(arg: Expr) -> bool:
-    return not (
-        is_volatile(arg) or any(isinstance(part, Aggregate | Operand | SetCall) for part in walk(arg))
+    """A column with an id below 1 stands for an argument of a user's aggregate, which needs a call."""
+    return not is_volatile(arg) and not any(
+        isinstance(part, Aggregate | Operand | SetCall) or (isinstance(part, Col) and part.id < 1)
+        for part in walk(arg)
     )
 
 

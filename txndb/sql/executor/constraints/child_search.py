@@ -36,7 +36,6 @@ from txndb.txn.buffer.key_set import KeySet
 
 KEYS_AT_ONCE = 2048
 FILTERED_KEYS_MAX: Final = 1024
-PROBED_PREFIXES_MIN: Final = 16
 SEARCH_WORK: Final = 64
 """The cost of one search for children, counted in rows of an ordinary operator."""
 Filter = Callable[[Sequence[Datum], EvalContext], bytes]
@@ -308,8 +307,18 @@ class TableSearch:
             return
         all_entries_match = self._same_equality and self._depth == len(self._parent_column)
         page_size = 1 if needs_one and all_entries_match else KEYS_AT_ONCE
-        if len(prefixes) >= PROBED_PREFIXES_MIN and not txn.no_wound:
-            prefixes = await _prefixes_in_use(txn, prefixes)
+        if len(prefixes) > 1 and not txn.no_wound:  # READ COMMITTED locks one span at a time.
+            spans = [(prefix, prefix_end(prefix)) for prefix in prefixes]
+            async for _, pairs in txn.scan_spans(spans, ScanOptions(Lock.SHARED, limit=int(page_size == 1))):
+                values: list[bytes | None] = [value for _, value in pairs]
+                if not index.primary:
+                    values = await txn.get(
+                        sorted(self.codec.row_key(index, entry) for _, entry in pairs), lock
+                    )
+                if rows := await self._children_among(values, removed):
+                    yield await self._locked(rows, x, lock)
+                await x.yield_to_loop(SEARCH_WORK + len(pairs))
+            return
         for prefix in prefixes:
             pages = _PrefixPages(txn, prefix, page_size)
             while pages.advance():
@@ -376,16 +385,6 @@ def _equality(codec: TableCodec, position: int) -> object:
     if type_.is_nondeterministic:
         return type_.oid, type_.ordering
     return type_.oid if key_form(type_.with_collation(None)) else None
-
-
-async def _prefixes_in_use(txn: Txn, prefixes: list[bytes]) -> list[bytes]:
-    """Return the prefixes that have an index entry, and lock the spans of the others, with few requests.
-
-    This does not serve READ COMMITTED, which locks one span at a time (see `TableSearch._follow_entries`).
-    """
-    spans = [(prefix, prefix_end(prefix)) for prefix in prefixes]
-    batches = txn.scan_spans(spans, ScanOptions(Lock.SHARED, limit=1))
-    return [prefixes[number] async for numbers, _ in batches for number in numbers]
 
 
 class _PrefixPages:
