@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import sys
 from functools import partial
+from importlib.machinery import SourceFileLoader
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -107,3 +110,9 @@ def test_repeat_command_works_in_the_directory_of_the_run(tmp_path: Path) -> Non
     (tmp_path / "tests").mkdir()
     output = run_pytest(tmp_path / "tests", tests="def test_it(txndb_world): assert False")
     assert 'repeat with: pytest "test_it.py::test_it"' in output
+
+
+def test_pytest_does_not_rewrite_the_modules_of_txndb(monkeypatch):
+    monkeypatch.delitem(sys.modules, "txndb.testing.world", raising=False)
+    pytest.register_assert_rewrite("txndb.testing.world")  # pytest does this for an installed package.
+    assert type(find_spec("txndb.testing.world").loader) is SourceFileLoader

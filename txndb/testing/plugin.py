@@ -20,8 +20,10 @@ pytest loads the plugin through the entry point `txndb`. It imports the database
 from __future__ import annotations
 
 import random
+import sys
 from collections.abc import Generator, Iterator, Sequence
 from functools import partial
+from importlib.machinery import ModuleSpec, PathFinder
 from os.path import relpath
 from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
@@ -34,6 +36,17 @@ from txndb.testing.output import TAKE_OUTPUT, PutBack
 if TYPE_CHECKING:
     from txndb.testing.cluster import RealCluster
     from txndb.testing.world import SimulatedCluster
+
+
+class _PlainImports:
+    """Imports txndb's modules past pytest, which would spend seconds to rewrite all modules of a plugin's package."""
+
+    @staticmethod
+    def find_spec(name: str, path: Sequence[str] | None, target: object = None) -> ModuleSpec | None:
+        return PathFinder.find_spec(name, path) if name.startswith("txndb.") else None
+
+
+sys.meta_path.insert(0, _PlainImports)
 
 NODES: Final = 3
 STORY_LINES: Final = 30
