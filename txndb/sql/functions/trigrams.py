@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from array import array
 from collections.abc import Callable, Iterator
-from functools import partial
+from functools import lru_cache, partial
 from operator import attrgetter
 from typing import Final
 
@@ -28,9 +28,15 @@ def _in_order(text: str) -> Iterator[tuple[str, bool]]:
             yield padded[at : at + 3], at == len(padded) - 3
 
 
-def _trigrams(text: str) -> set[str]:
+@lru_cache(8)  # One of two texts that are compared is usually a constant.
+def _trigrams_of_short(text: str) -> frozenset[str]:
+    words = [f"  {word} " for word in _WORD.findall(lower(text))]
+    return frozenset([word[at : at + 3] for word in words for at in range(len(word) - 2)])
+
+
+def _trigrams(text: str) -> frozenset[str] | set[str]:
     if len(text) <= CHUNK_PARTS:
-        return {trigram for trigram, _ in _in_order(text)}
+        return _trigrams_of_short(text)
     trigrams = set()
     progress = Progress()
     for trigram, _ in _in_order(text):
@@ -56,7 +62,7 @@ def _similarity(a: str, b: str) -> float:
     return _share(len(ones & others), len(ones), len(others))
 
 
-def _trim(extent: dict[str, int], wanted: set[str]) -> float:
+def _trim(extent: dict[str, int], wanted: frozenset[str] | set[str]) -> float:
     """Remove the beginning of an extent as far as that raises its similarity to `wanted`, and return the similarity.
 
     `extent` maps each trigram to the number of the last piece that has it, in that order. Pieces are removed whole.
