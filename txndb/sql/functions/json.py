@@ -13,6 +13,7 @@ from txndb.sql.functions.definition import (
     Aggregate,
     Builtin,
     Function,
+    Generic,
     Implementation,
     Operator,
     Revision,
@@ -78,10 +79,10 @@ def _for_both(t: SqlType, follow: Implementation, follow_text: Implementation) -
     yield Function(f"{name}_typeof", (t,), TEXT, access.type_name)
     yield Function(f"{name}_array_length", (t,), INT4, access.array_length)
     yield Function(f"{name}_object", (TEXT_ARRAY,) * 2, t, partial(build.object_of_texts, finish), optional=1)
-    yield _session(f"to_{name}", (ANYELEMENT,), t, with_types(partial(build.to_json, finish)))
+    yield _session(f"to_{name}", (ANYELEMENT,), t, Generic(partial(build.to_json, finish)))
     builder = partial(_session, variadic=ANY, min_variadic=0, strict=False)
-    yield builder(f"{name}_build_array", (), t, with_types(partial(build.build_array, finish)))
-    yield builder(f"{name}_build_object", (), t, with_types(partial(build.build_object, name, finish)))
+    yield builder(f"{name}_build_array", (), t, Generic(partial(build.build_array, finish)))
+    yield builder(f"{name}_build_object", (), t, Generic(partial(build.build_object, name, finish)))
     for suffix, convert, result in (("", identity, t), ("_text", access.json_plain, TEXT)):
         columns = ((TEXT, "key"), (result, "value"))
         yield SetFunction(f"{name}_each{suffix}", (t,), RECORD, partial(_each, convert), columns=columns)
@@ -205,7 +206,7 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     ),
     _session("row_to_json", (RECORD, BOOL), JSON, build.row_to_json, optional=1),
     _session("array_to_json", (ANYARRAY, BOOL), JSON, with_types(build.array_to_json), optional=1),
-    _session("json_agg_transfn", (ANYELEMENT,), TEXT, with_types(build.item_text), strict=False),
+    _session("json_agg_transfn", (ANYELEMENT,), TEXT, Generic(build.item_writer), strict=False),
     _session("json_object_agg_transfn", (ANY, ANY), TEXT, with_types(build.pair_text), strict=False),
     _session(
         "jsonb_object_agg_transfn",

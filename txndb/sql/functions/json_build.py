@@ -10,13 +10,16 @@ for json, and produces the canonical form for jsonb.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import lru_cache, partial
 from typing import Final
 
+from txndb.encoding.generated import define
 from txndb.exceptions import sql_error
 from txndb.exceptions.sqlstate import SqlState
+from txndb.memory.budget import SMALL_BYTES
 from txndb.primitives.datum import Datum
-from txndb.sql.functions.definition import Types
+from txndb.sql.functions.definition import Implementation, Types
 from txndb.sql.large_values import PART_BYTES, joined, paced
 from txndb.sql.types import hstore
 from txndb.sql.types.context import EvalContext
@@ -32,11 +35,14 @@ from txndb.sql.types.core import (
     JSON,
     JSONB,
     NUMERIC,
+    TEXT,
     TIMESTAMP,
     TIMESTAMPTZ,
+    VARCHAR,
     SqlType,
     element_of,
 )
+from txndb.sql.types.datetime.calendar import format_timestamptz
 from txndb.sql.types.json.scanning import validate
 from txndb.sql.types.json.text import quote
 from txndb.sql.types.nested.records import field_names, field_types
@@ -44,34 +50,83 @@ from txndb.sql.types.representations import ValueKind
 from txndb.sql.types.text.strings import join
 from txndb.sql.types.textio import text_formatter
 
-Writer = Callable[[Datum], str]
+Writer = Callable[[EvalContext, Datum], str]
+Template = Callable[[EvalContext, Sequence[Datum]], str]
 Finish = Callable[[str], str]
 JSON_NUMBER: Final = re.compile(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?\Z", re.ASCII)
+_SOURCES: Final = {
+    **dict.fromkeys((INT2.oid, INT4.oid, INT8.oid, JSON.oid, JSONB.oid), "str({0})"),
+    **dict.fromkeys((TEXT.oid, VARCHAR.oid), "quote({0})"),
+    BOOL.oid: "('true' if {0} else 'false')",
+}
+"""The Python source that writes a value of the most common types."""
 _STAMP: Final = re.compile(r"(\S+) ([0-9:.]++)([+-][0-9]{2})?(:[0-9]{2})?(.*)\Z", re.ASCII)
 
 
-def writer(sql_type: SqlType, ctx: EvalContext) -> Writer:
+@lru_cache(1024)
+def writer(sql_type: SqlType) -> Writer:
     """Return the function that writes a non-null value of the type as JSON."""
     oid = sql_type.oid
-    if oid == BOOL.oid:
-        return lambda value: "true" if value else "false"
-    if oid in (JSON.oid, JSONB.oid):
-        return str
+    if oid in _SOURCES:
+        made: Writer = define(
+            f"def f(ctx, v):\n    return {_SOURCES[oid].format('v')}", {"quote": quote}, "f"
+        )
+        return made
     if oid == HSTORE.oid:
-        return hstore.to_json
+        return lambda _, value: hstore.to_json(value)
+    if oid == TIMESTAMPTZ.oid:
+        return _write_instant
     if sql_type.kind == ValueKind.RECORD:
-        return lambda value: write_row(value, ctx, ",")
+        return row_to_json
     element = element_of(sql_type)
-    if element is not None:
-        return _array_writer(writer(element, ctx))
-    if oid in (DATE.oid, TIMESTAMP.oid, TIMESTAMPTZ.oid) and ctx.styles.date != "ISO":
+    return partial(_write_text_form, sql_type) if element is None else _array_writer(writer(element))
+
+
+def _write_text_form(sql_type: SqlType, ctx: EvalContext, value: Datum) -> str:
+    oid = sql_type.oid
+    if oid in (DATE.oid, TIMESTAMP.oid) and ctx.styles.date != "ISO":
         ctx = EvalContext(zone=ctx.zone)
-    show = text_formatter(sql_type, ctx)
-    if oid in (INT2.oid, INT4.oid, INT8.oid, FLOAT4.oid, FLOAT8.oid, NUMERIC.oid):
-        return lambda value: _number(show(value))
-    if oid in (TIMESTAMP.oid, TIMESTAMPTZ.oid):
-        return lambda value: quote(_iso(show(value)))
-    return lambda value: quote(show(value))
+    text = text_formatter(sql_type, ctx)(value)
+    if oid in (FLOAT4.oid, FLOAT8.oid, NUMERIC.oid):
+        return _number(text)
+    return quote(_iso(text) if oid == TIMESTAMP.oid else text)
+
+
+def _write_instant(ctx: EvalContext, value: int) -> str:
+    text = format_timestamptz(value, ctx.zone)
+    is_in_whole_hours = text[-3] in "+-"
+    return f'"{text.replace(" ", "T")}:00"' if is_in_whole_hours else f'"{_iso(text)}"'
+
+
+def _template(types: Types, texts: Sequence[str], key_places: range = range(0)) -> Template:
+    """Generate a function that writes values of these types. `texts` go before, between and after them.
+
+    The values at `key_places` are written as the keys of an object.
+    """
+    scope: dict[str, object] = {"quote": quote, "joined": joined, "texts": texts}
+    parts = ["texts[0]"]
+    for at, type_ in enumerate(types):
+        value = f"v[{at}]"
+        is_key = at in key_places
+        scope[f"write{at}"] = partial(_write_key, type_) if is_key else writer(type_)
+        source = general = f"write{at}(ctx, {value})"
+        if type_.oid in _SOURCES and (not is_key or type_.oid in (TEXT.oid, VARCHAR.oid)):
+            source = _SOURCES[type_.oid].format(value)
+        parts += [
+            f"{general if is_key else repr('null')} if {value} is None else {source}",
+            f"texts[{at + 1}]",
+        ]
+    lines = (
+        "def f(ctx, v):",
+        f"    parts = ({', '.join(parts)},)",
+        f"    return ''.join(parts) if sum(map(len, parts)) < {SMALL_BYTES} else joined('', parts)",
+    )
+    made: Template = define("\n".join(lines), scope, "f")
+    return made
+
+
+def _between(opening: str, separators: list[str], closing: str, count: int) -> list[str]:
+    return [opening, *separators[: count - 1], closing] if count else [opening + closing]
 
 
 def _number(text: str) -> str:
@@ -89,42 +144,50 @@ def _iso(text: str) -> str:
 
 
 def _array_writer(write: Writer) -> Writer:
-    def write_array(value: list[Datum]) -> str:
-        parts = ("null" if i is None else write_array(i) if isinstance(i, list) else write(i) for i in value)
+    def write_array(ctx: EvalContext, value: list[Datum]) -> str:
+        parts = (
+            "null" if i is None else (write_array if isinstance(i, list) else write)(ctx, i) for i in value
+        )
         return "[" + joined(",", parts) + "]"
 
     return write_array
 
 
-def write_row(value: tuple[Datum, ...], ctx: EvalContext, separator: str) -> str:
-    parts = (
-        f"{quote(name)}:{'null' if item is None else writer(type_, ctx)(item)}"
-        for name, type_, item in zip(field_names(value), field_types(value), value, strict=True)
-    )
-    return "{" + joined(separator, parts) + "}"
-
-
-def write(sql_type: SqlType, value: Datum, ctx: EvalContext) -> str:
-    return "null" if value is None else writer(sql_type, ctx)(value)
-
-
-def to_json(finish: Finish, types: Types, ctx: EvalContext, value: Datum) -> str:
-    return finish(writer(types[0], ctx)(value))
+@lru_cache(1024)
+def _row_template(kind: type[tuple[Datum, ...]], length: int, is_pretty: bool) -> Template:
+    example = kind([None] * length)
+    separator = ",\n " if is_pretty else ","
+    keys = [f"{separator if at else '{'}{quote(name)}:" for at, name in enumerate(field_names(example))]
+    return _template(field_types(example), [*keys, "}" if keys else "{}"])
 
 
 def row_to_json(ctx: EvalContext, value: tuple[Datum, ...], pretty: bool = False) -> str:
-    return write_row(value, ctx, ",\n " if pretty else ",")
+    return _row_template(type(value), len(value), pretty)(ctx, value)
+
+
+def write(sql_type: SqlType, value: Datum, ctx: EvalContext) -> str:
+    return "null" if value is None else writer(sql_type)(ctx, value)
+
+
+def to_json(finish: Finish, types: Types) -> Implementation:
+    write_value = writer(types[0])
+    return lambda ctx, value: finish(write_value(ctx, value))
 
 
 def array_to_json(types: Types, ctx: EvalContext, value: list[Datum], pretty: bool = False) -> str:
-    show = writer(types[0], ctx)
+    show = partial(writer(types[0]), ctx)
     if not pretty or not value:
         return show(value)
     return "[" + joined(",\n ", ("null" if item is None else show([item])[1:-1] for item in value)) + "]"
 
 
-def build_array(finish: Finish, types: Types, ctx: EvalContext, *values: Datum) -> str:
-    return finish("[" + joined(", ", (write(t, v, ctx) for t, v in zip(types, values, strict=True))) + "]")
+def build_array(finish: Finish, types: Types) -> Implementation:
+    template = _template(types, _between("[", [", "] * len(types), "]", len(types)))
+    return lambda ctx, *values: finish(template(ctx, values))
+
+
+def _write_key(sql_type: SqlType, ctx: EvalContext, value: Datum) -> str:
+    return _key_text(sql_type, value, ctx)
 
 
 def _key_text(sql_type: SqlType, value: Datum, ctx: EvalContext) -> str:
@@ -141,21 +204,22 @@ def _key_text(sql_type: SqlType, value: Datum, ctx: EvalContext) -> str:
     return quote(text_formatter(sql_type, ctx)(value))
 
 
-def build_object(type_name: str, finish: Finish, types: Types, ctx: EvalContext, *values: Datum) -> str:
-    if len(values) % 2:
-        hint = f"The arguments of {type_name}_build_object() must consist of alternating keys and values."
-        raise sql_error(
-            SqlState.INVALID_PARAMETER_VALUE, "argument list must have even number of elements", hint=hint
-        )
-    if type_name == "jsonb":
-        for at in range(0, len(values), 2):
-            if values[at] is None:
-                raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"argument {at + 1}: key must not be null")
-    parts = (
-        f"{_key_text(types[i], values[i], ctx)} : {write(types[i + 1], values[i + 1], ctx)}"
-        for i in range(0, len(values), 2)
-    )
-    return finish("{" + joined(", ", parts) + "}")
+def build_object(type_name: str, finish: Finish, types: Types) -> Implementation:
+    count = len(types)
+    template = _template(types, _between("{", [" : ", ", "] * count, "}", count), range(0, count, 2))
+
+    def build(ctx: EvalContext, *values: Datum) -> str:
+        if count % 2:
+            hint = f"The arguments of {type_name}_build_object() must consist of alternating keys and values."
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE, "argument list must have even number of elements", hint=hint
+            )
+        if type_name == "jsonb" and None in (keys := values[::2]):
+            number = 2 * keys.index(None) + 1
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"argument {number}: key must not be null")
+        return finish(template(ctx, values))
+
+    return build
 
 
 def object_of_texts(finish: Finish, keys: list[Datum], values: list[Datum] | None = None) -> str:
@@ -187,13 +251,14 @@ def _pairs(items: list[Datum]) -> list[tuple[Datum, Datum]]:
     return list(zip(paced(items[::2], PART_BYTES), items[1::2], strict=True))
 
 
-def item_text(types: Types, ctx: EvalContext, value: Datum) -> str:
-    """Return the JSON text of one input value of `json_agg`.
+def item_writer(types: Types) -> Implementation:
+    """Return the function that writes one input value of `json_agg`.
 
     Arrays and rows get a leading newline, as in PostgreSQL. `array_of_items` removes it from the first element.
     """
-    line = "\n " if types[0].kind in (ValueKind.ARRAY, ValueKind.RECORD) and value is not None else ""
-    return line + write(types[0], value, ctx)
+    line = "\n " if types[0].kind in (ValueKind.ARRAY, ValueKind.RECORD) else ""
+    write_value = writer(types[0])
+    return lambda ctx, value: "null" if value is None else line + write_value(ctx, value)
 
 
 def pair_text(types: Types, ctx: EvalContext, key: Datum, value: Datum) -> str:
@@ -202,8 +267,9 @@ def pair_text(types: Types, ctx: EvalContext, key: Datum, value: Datum) -> str:
 
 
 def strict_item_text(types: Types, ctx: EvalContext, value: Datum) -> str:
-    """Like `item_text`, but return "" for NULL, which `array_of_items` leaves out."""
-    return "" if value is None else item_text(types, ctx, value)
+    """Write a value as `item_writer` does, but return "" for NULL, which `array_of_items` leaves out."""
+    text: str = "" if value is None else item_writer(types)(ctx, value)
+    return text
 
 
 def strict_pair_text(types: Types, ctx: EvalContext, key: Datum, value: Datum) -> str:

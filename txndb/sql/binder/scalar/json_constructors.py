@@ -122,8 +122,8 @@ def _parsed(binder: BindsExprs, call: ast.FunctionCall) -> Expr:
 
 def _scalar(binder: BindsExprs, call: ast.FunctionCall) -> Expr:
     value = binder.bind_known(arguments_of(call, 1)[0])
-    made = _constructor("json_scalar", partial(json_build.to_json, identity), (value,), (value.type,))
-    return replace(made, strict=True)
+    made = _constructor("json_scalar", identity, (value,), (value.type,))
+    return replace(made, fn=json_build.to_json(identity, (value.type,)), strict=True)
 
 
 def _serialized(binder: BindsExprs, call: ast.FunctionCall) -> Expr:

@@ -104,7 +104,7 @@ def bind_passing(binder: BindsExprs, clauses: Clauses) -> tuple[Passing, list[Ex
         value = bind_value(binder, variable.value, JSONB, is_variable=True)
         if value.type.category != "D" and value.type.oid != JSONB.oid:
             as_text = find_cast(value.type, TEXT)
-            convert = partial(json_build.to_json, canonical, (value.type,))
+            convert = json_build.to_json(canonical, (value.type,))
             value = Call(
                 JSONB,
                 "to_jsonb",
