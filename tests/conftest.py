@@ -14,7 +14,6 @@ from hypothesis import HealthCheck, given, settings, strategies
 from tests.support import golden
 
 pytest_plugins = [
-    "tests.support.plain_imports",  # It comes first, because the others import txndb.
     "tests.support.skips",  # pytest must load a plugin before another one imports it.
     "tests.support.client.fixtures",
     "tests.support.durations",

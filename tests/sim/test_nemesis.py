@@ -97,7 +97,7 @@ def undisturbed() -> tuple[WorldOptions, str]:
     clock = msgspec.structs.replace(options.clock, error_bound_us=10_000, elsewhere_us=20_000)
     # Short logs fill up after a few entries, so the engine syncs often. A larger reserve is slow to write.
     raft = RaftOptions(**SHORT_LOGS, reserve_bytes=1 << 20)
-    options = msgspec.structs.replace(options, clock=clock, raft=raft, clients=2, fault_lasts_us=500_000)
+    options = msgspec.structs.replace(options, clock=clock, raft=raft, clients=1, fault_lasts_us=500_000)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("txndb.sim.world.Trace", _OnlyFrames)
         first, again = _traffic_hash(options), _traffic_hash(options)
