@@ -25,13 +25,13 @@ from txndb.clock import Clock
 from txndb.cluster.clocks import bound
 from txndb.cluster.clocks.bound import ClockBound
 from txndb.cluster.descriptor_exchange import DescriptorExchange
+from txndb.cluster.duty_table import duty_table
 from txndb.cluster.environment import Environment
 from txndb.cluster.follower_reads import FollowerReads
 from txndb.cluster.handlers import ITEM_HANDLERS, answer_bare_calls
 from txndb.cluster.health import Health
 from txndb.cluster.housekeeping.background import TICK_S, BackgroundTasks
 from txndb.cluster.housekeeping.clock_keeper import ClockKeeper
-from txndb.cluster.housekeeping.duty_table import duty_table
 from txndb.cluster.housekeeping.purge import Purge
 from txndb.cluster.identity import Identity, load_identity, load_members, members_batch, save_identity
 from txndb.cluster.locks import hurries, probes, recalls, yield_requests

@@ -1,4 +1,4 @@
-"""Runs a node's periodic work. Each kind is a *duty*, and `txndb.cluster.housekeeping.duty_table` lists them all.
+"""Runs a node's periodic work. Each kind is a *duty*, and `txndb.cluster.duty_table` lists them all.
 
 Invariants:
 1. Duties set no timer. They run in the node's tick, and those that are due together run in the order of their table.

@@ -6,7 +6,7 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
 from txndb.encoding.locations import IndexLocation
@@ -51,9 +51,6 @@ from txndb.sql.subscriptions.conninfo import Conninfo
 from txndb.sql.types.text.match_time import Worker
 from txndb.txn.api import KV, ProgramCompiler
 from txndb.txn.tracing import Span
-
-if TYPE_CHECKING:
-    from txndb.sql.session.session import Session
 
 TRANSACTION_NUMBER_NODES: Final = 256
 """Two nodes give out different numbers unless their ids differ by a multiple of this."""
@@ -160,11 +157,11 @@ class Cache(Generic[Entry]):
 
 
 class SessionOpener(Protocol):
-    """Opens sessions for jobs. The module `txndb.sql.startup` does that, but it is in a layer above them."""
+    """Opens a `Session` for a job. That class and `txndb.sql.startup`, which does this, are in higher layers."""
 
     async def open_session(
         self, services: SqlServices, user: str, database: str, options: dict[str, str]
-    ) -> Session: ...
+    ) -> Any: ...
     async def open_maintenance_session(
         self,
         services: SqlServices,
@@ -172,7 +169,7 @@ class SessionOpener(Protocol):
         role_id: int = ...,
         database_id: int = ...,
         search_path: str = ...,
-    ) -> Session: ...
+    ) -> Any: ...
 
 
 class SqlServices:
