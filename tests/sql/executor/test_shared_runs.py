@@ -33,6 +33,11 @@ ROWS = (
     "INSERT INTO {t} SELECT g, CASE WHEN g > 40 THEN 3 ELSE nullif(g * 7 % 23, 5) END, nullif(g % 7, 6), 't' || g % 4 "
     "FROM generate_series(1, 80) g"
 )
+TABLES = (
+    *"abab",
+    "(TABLE b ORDER BY id LIMIT 30)",
+    "(SELECT g AS id, g % 5 AS parent, g AS v, 't1' AS t FROM generate_series(1, 9) g)",
+)
 
 
 def schema(layout):
@@ -52,6 +57,7 @@ def draw_rows(rng, outer, depth):
             f"{own}.id BETWEEN {outer[-1]}.id AND {outer[-1]}.id + 2",
             f"{own}.id = ANY (ARRAY[{outer[-1]}.id, {row}.parent])",
             f"{own}.v = {outer[-1]}.id",
+            f"{own}.id > {outer[-1]}.id AND {own}.id < 9",
         )
     )
     filters = ("true", "true", f"{own}.v > 2", f"{own}.v >= {row}.v", f"{own}.t <> {row}.t", f"{row}.v < 4")
@@ -63,13 +69,15 @@ def draw_rows(rng, outer, depth):
         value = f"length({draw_value(rng, [*outer, own], depth - 1)}::text)"
     condition = failing if rng.random() < 0.05 else rng.choice(filters)
     query = (
-        f"SELECT {own}.id, {value} AS v FROM {rng.choice('ab')} {own} {joined} WHERE {key} AND {condition}"
+        f"SELECT {own}.id, {value} AS v FROM {rng.choice(TABLES)} {own} {joined} WHERE {key} AND {condition}"
     )
     limit = f"LIMIT {rng.choice((0, 1, 2, f'{row}.v'))} OFFSET {rng.choice((0, 0, 1))}"
     return rng.choice(
         (
             *[query] * 3,
             *[f"{query} ORDER BY {rng.choice(('2, 1', '2 DESC, 1 DESC', '1, 2', '1 DESC, 2'))} {limit}"] * 3,
+            *[f"SELECT count(*) AS id, count(*) AS v FROM ({query} {limit}) n"] * 2,
+            f"SELECT count(*) AS id, 1 AS v FROM ({query} UNION ALL {query} {limit}) u",
             f"SELECT DISTINCT v AS id, v FROM ({query}) d",
             f"SELECT count(*) AS id, v FROM ({query}) g GROUP BY v",
             f"{query} {rng.choice(('UNION ALL', 'UNION', 'EXCEPT'))} SELECT g, g FROM generate_series(1, {row}.v) g",
@@ -171,6 +179,17 @@ def test_write_skew_through_shared_runs_is_prevented():
     world.execute(first, "COMMIT")
     world.finish(second)
     assert world.at(1, "SELECT count(*) FROM b WHERE parent BETWEEN 60 AND 70") == [(11,)]
+
+
+def test_filter_in_a_projection_sees_more_rows_than_its_consumer_needs():
+    async def run():
+        session = await Database().session()
+        lasts = "SELECT EXISTS (SELECT FROM generate_series(1, 9) i WHERE i > o), (SELECT i || '' FROM "
+        return await outcome(
+            session, lasts + "generate_series(1, 9) i WHERE i > o LIMIT 1) FROM generate_series(7, 9) o"
+        )
+
+    assert run_async(run()) == [(True, "8"), (True, "9"), (False, None)]
 
 
 def test_runs_that_need_too_much_memory_together_are_done_alone(monkeypatch):

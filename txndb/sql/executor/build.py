@@ -565,13 +565,13 @@ def _projection(
     below: ops.Operator, gen: Codegen, exprs: Sequence[Expr], conditions: Sequence[Expr] = ()
 ) -> ops.Operator:
     if any(map(may_widen, exprs)):
-        return ops.WideProject(below, bounded_project(gen, exprs, conditions))
-    return ops.Project(below, batch_project(gen, exprs, conditions))
+        return ops.WideProject(below, bounded_project(gen, exprs, conditions), bool(conditions))
+    return ops.Project(below, batch_project(gen, exprs, conditions), bool(conditions))
 
 
 def _drawing_projection(below: ops.Operator, gen: Codegen, exprs: Sequence[Expr]) -> ops.Operator:
     if any(map(may_widen, exprs)):
-        return DrawingWideProject(below, bounded_project(gen, exprs), draws_of(exprs))
+        return DrawingWideProject(below, bounded_project(gen, exprs), False, draws_of(exprs))
     return ops.Project(below, announcing(batch_project(gen, exprs), exprs))
 
 

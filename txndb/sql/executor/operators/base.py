@@ -226,6 +226,8 @@ class Project(Operator):
 
     input: Operator
     make: Batch
+    filters: bool = False
+    """Whether `make` also applies a filter."""
 
     @property
     def streams(self) -> bool:
@@ -245,7 +247,8 @@ class Project(Operator):
             yield await x.call(self.make, batch)
 
     async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
-        return await mapped(runs, await self.input.collect_each(runs, enough), self.make)
+        inputs = await self.input.collect_each(runs, at_least(enough) if self.filters else enough)
+        return await mapped(runs, inputs, self.make)
 
 
 class WideProject(Operator):
@@ -253,6 +256,7 @@ class WideProject(Operator):
 
     input: Operator
     make: BoundedBatch
+    filters: bool
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         async for batch in self.input.batches(x):
@@ -264,7 +268,8 @@ class WideProject(Operator):
 
     async def collect_each(self, runs: Runs, enough: int | None) -> list[Rows]:
         results = []
-        for run, batch in zip(runs, await self.input.collect_each(runs, enough), strict=True):
+        inputs = await self.input.collect_each(runs, at_least(enough) if self.filters else enough)
+        for run, batch in zip(runs, inputs, strict=True):
             rows, count = self.make(batch, run.params, run.env) if batch else (batch, 0)
             results.append(give_up(run) if count < len(batch) else rows)
             if rows:
