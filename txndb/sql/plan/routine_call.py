@@ -10,7 +10,7 @@ from txndb.sql.types.context import EvalContext, call_as_stored
 from txndb.sql.types.core import SqlType
 
 
-class RoutineCall(msgspec.Struct, frozen=True):
+class RoutineCall(msgspec.Struct, frozen=True, cache_hash=True):
     """A routine with the concrete types of one call. Compiled expressions call it with the input values."""
 
     function_id: int

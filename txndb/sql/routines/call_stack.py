@@ -42,7 +42,7 @@ from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.read_committed import RestartStatementError
 from txndb.sql.optimizer.routine_bodies import DeclaredType
 from txndb.sql.parse import ast
-from txndb.sql.routines.compiled import PlannedStatement, converter
+from txndb.sql.routines.compiled import Convert, PlannedStatement, converter
 from txndb.sql.routines.shared_snapshot import SharedSnapshot
 from txndb.sql.session.api import Result
 from txndb.sql.session.blocks.block import Block
@@ -65,6 +65,8 @@ T = TypeVar("T")
 STEPS_A_TURN: Final = 500
 """How many PL/pgSQL statements run before yielding to other tasks and cancel requests: about a millisecond."""
 STEPS_OF_SQL: Final = 25
+CIRCUMSTANCES_MAX: Final = 32
+CHECKED_MAX: Final = 1000
 NOTICES_MAX: Final = 100_000
 CONTEXT_LINES_MAX: Final = 50
 SAFE_PATH: Final = "pg_catalog, pg_temp"
@@ -107,6 +109,7 @@ class CallStack:
         self.maintenance_path = SAFE_PATH
         """The `search_path` of `with_maintenance_path`."""
         self._steps = 0
+        self._checked: dict[tuple[object, ...], dict[Any, Any]] = {}
 
     @property
     def view(self) -> ReadView | None:
@@ -140,6 +143,26 @@ class CallStack:
             self.block.catalog_use.bound() or wait(self.block.catalog_use.current_catalog()), self.block
         )
 
+    def checked(self) -> dict[Any, Any]:
+        """Return a place for what has been looked up, and recorded as a dependency, in the client's running statement.
+
+        Each catalog, snapshot, role and search path has its own.
+        """
+        info = self.context.info
+        catalog = self.block.catalog_use.bound() if self.running else None
+        if catalog is None:
+            return {}
+        circumstances = catalog, self.block, self.snapshot, info.privileges_key, info.search_path
+        found = self._checked.get(circumstances)
+        if found is None or len(found) >= CHECKED_MAX:
+            if len(self._checked) >= CIRCUMSTANCES_MAX:
+                self._checked.clear()
+            found = self._checked[circumstances] = {}
+        return found
+
+    def forget_checks(self) -> None:
+        self._checked.clear()
+
     def cached(
         self, key: object, make: Callable[[BindContext], T], weigh: Callable[[T], int] | None = None
     ) -> T:
@@ -149,6 +172,9 @@ class CallStack:
         depends on must be part of `key`. With the key None, the result is not cached. If sessions can vary the key
         without limit, `weigh` must return the result's weight in the cache.
         """
+        checked = self.checked()
+        if (known := checked.get(key)) is not None:
+            return cast(T, known[0])
         block = self.block
         context = self.context
         catalog_use = block.catalog_use
@@ -178,6 +204,8 @@ class CallStack:
                 and catalog_use.may_use(found[1])
                 and (not found[2] or catalog_use.may_read_catalog())
             ):
+                if key is not None:
+                    checked[key] = found
                 return cast(T, found[0])
             wait(catalog_use.wait_until_usable())
 
@@ -198,9 +226,10 @@ class CallStack:
             raise sql_error(
                 SqlState.DATATYPE_MISMATCH, "cannot assign non-composite value to a record variable"
             )
-        return self.cached((source, target), lambda st: converter(st, source, target))(
-            value, self.context.env
-        )
+        return self.converter(source, target)(value, self.context.env)
+
+    def converter(self, source: SqlType, target: DeclaredType) -> Convert:
+        return self.cached((source, target), lambda st: converter(st, source, target))
 
     def plan(self, source: Source) -> PlannedStatement:
         """Return a statement's plan, ready to run."""
@@ -309,6 +338,7 @@ class CallStack:
         names = [name.lower() for name, _ in settings]
         names += [ROLE] * (AUTHORIZATION in names)
         before = [(name, own.values.get(name), name in own.replaced) for name in names]
+        path_version = None
         try:
             for name, value in settings:
                 try:
@@ -316,13 +346,20 @@ class CallStack:
                 except SqlError:  # earlier releases stored any value for a setting without effect
                     if not is_setting_without_effect(name):
                         raise
-            self.session.transactions.settings_changed()
+            if names == ["search_path"]:
+                self.context.apply_search_path()
+                path_version = self.context.full_settings_version
+            else:
+                self.session.transactions.settings_changed()
             yield
         finally:
             for name, old, was_local in before:
                 if name in own.replaced:
                     own.put_back(name, old, local=was_local)
-            self.session.transactions.settings_changed()
+            if path_version == self.context.full_settings_version:
+                self.context.apply_search_path()
+            else:
+                self.session.transactions.settings_changed()
 
     @contextmanager
     def maintaining(self, catalog: Catalog, owner_id: int) -> Iterator[None]:
@@ -407,6 +444,7 @@ class CallStack:
                 self.context.identity.redact_error(error)
                 mark = wait(transactions.rollback_to(block, UNNAMED))
                 self.share_catalog()
+                self.forget_checks()
                 if block.txn is not None:
                     if block.txn.has_abandoned_requests:
                         wait(block.txn.release_abandoned_locks())

@@ -20,11 +20,13 @@ from txndb.sql.optimizer.routine_bodies import BoundBody, DeclaredType
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.plan.expr import Call, Const, Expr, MakeArray, Param, walk
 from txndb.sql.plan.physical import ConstantRows, Plan, ProjectRows
+from txndb.sql.routines.control_flow import Program
 from txndb.sql.types import EvalContext
 from txndb.sql.types.core import UNKNOWN, SqlType
 from txndb.sql.types.nested.records import class_of
 from txndb.sql.types.representations import ValueKind
 
+Evaluator = Callable[[Row, Sequence[Datum], EvalContext], Row]
 Convert = Callable[[Datum, EvalContext], Datum]
 """A conversion: (value, evaluation context) -> value."""
 
@@ -47,7 +49,7 @@ class PlannedStatement:
         """
 
 
-def _evaluator(plan: Plan) -> Callable[[Row, Sequence[Datum], EvalContext], Row] | None:
+def _evaluator(plan: Plan) -> Evaluator | None:
     match plan.root:
         case ProjectRows(input=ConstantRows(exprs=((),)), exprs=(expr,)) | ConstantRows(exprs=((expr,),)):
             subqueries = any(isinstance(e, Call) and isinstance(e.fn, InlineQuery) for e in walk(expr))
@@ -71,6 +73,13 @@ class CompiledRoutine:
         self.outputs = [at for at, a in enumerate(function.arguments) if a.mode in "obt"]
         self.plans: dict[Any, PlannedStatement] = {}
         self._rows: dict[pl.Sql, list[int]] = {}
+        self.row_slots = [slot for slot, one in enumerate(body.declared) if one.type.kind == ValueKind.RECORD]
+        self.code: Program | None = None
+        """The control flow of a PL/pgSQL body."""
+        if isinstance(body.code, pl.Routine):
+            self.code = Program(
+                body.code, body.declared, None if result.kind == ValueKind.RECORD else self.result
+            )
 
     def rows_in(self, sql: pl.Sql) -> list[int]:
         """Return the indexes of the row-typed variables that a statement can see.

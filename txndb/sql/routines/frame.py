@@ -29,11 +29,11 @@ from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.logical import StatementKind
 from txndb.sql.plan.row_sources import RowSource
 from txndb.sql.routines.call_stack import CallStack
-from txndb.sql.routines.compiled import CompiledRoutine, PlannedStatement
+from txndb.sql.routines.compiled import CompiledRoutine, Evaluator, PlannedStatement
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries.streams import LockingStream
 from txndb.sql.session.statement_kinds import PLANNED
-from txndb.sql.types import format_text
+from txndb.sql.types import EvalContext, format_text
 from txndb.sql.types.core import RECORD, UNKNOWN, VOID, SqlType, type_by_oid
 from txndb.sql.types.corrections import ALL_CORRECTIONS
 from txndb.sql.types.nested.records import Record, class_of, field_types, type_of_record
@@ -88,6 +88,11 @@ class Activation:
         self.declared = program.body.declared
         self.values: list[Datum] = [None] * len(self.declared)
         self.env = call_stack.context.env
+        self.ready: dict[int, Evaluator | None] = {}
+        """What `load` has returned, by the expression's number.
+
+        It is cleared after all that could change the catalog, a setting, the role, or the type of a row variable.
+        """
 
     def new_result(self) -> list[Row] | RowStore:
         """Return an empty sequence for the rows that the function returns. Those of a set can spill."""
@@ -126,6 +131,56 @@ class Activation:
         return found
 
     # --- expressions
+
+    def load(self, number: int) -> Evaluator | None:
+        """Return the code of a numbered expression with its conversion, or None if it needs `value_at`.
+
+        Other calls in the client's statement find the same code again without any look-up in the catalog.
+        """
+        program = self.program
+        key = program, *[type(self.values[slot]) for slot in program.row_slots]
+        loaded = self.call_stack.checked().setdefault(key, {})
+        if number not in loaded:
+            assert program.code is not None
+            loaded[number] = self._without_effects(*program.code.sites[number])
+        found: Evaluator | None = loaded[number]
+        if found is not None:
+            self.ready[number] = found
+        return found
+
+    def _without_effects(self, sql: pl.Sql, target: DeclaredType) -> Evaluator | None:
+        if not isinstance(sql.node, ast.Query) or target.domain_id:
+            return None
+        planned = self.planned(sql)
+        evaluate = planned.evaluate
+        plan = planned.found.plan
+        if evaluate is None or planned.made is None or plan.calls or plan.has_effects:
+            return None
+        (type_,) = planned.made.types
+        if type_ == target.type:
+            return evaluate
+        if type_.kind == ValueKind.RECORD:
+            return None
+        convert = None
+
+        def converted(row: Row, values: Sequence[Datum], env: EvalContext) -> Row:
+            nonlocal convert
+            (value,) = evaluate(row, values, env)
+            if value is None:
+                return (None,)
+            # Only a value may show that there is no such conversion.
+            convert = convert or call_stack.converter(type_, target)
+            return (convert(value, env),)
+
+        call_stack = self.call_stack
+        return converted
+
+    def value_at(self, number: int) -> Datum:
+        """Evaluate a numbered expression that may read tables or have effects."""
+        assert self.program.code is not None
+        sql, target = self.program.code.sites[number]
+        self.ready.clear()
+        return self.call_stack.convert(*self.evaluate(sql), target)
 
     def evaluate(self, sql: pl.Sql) -> tuple[Datum, SqlType]:
         """An expression's value and type."""

@@ -26,14 +26,13 @@ PREFETCH_ROWS: Final = 50
 
 
 def rounds_of(frame: Activation, step: pl.For) -> Generator[None, None, None]:
-    """Return a generator that yields once per iteration."""
+    """Return a generator that yields once per iteration of a loop that does not count."""
     match step.over:
-        case pl.Counting():
-            return _numbers(frame, step.places[0].slot, step.over)
         case pl.Elements():
             return _elements(frame, step.places, step.over)
         case pl.Open():
             return _fetched(frame, step.places, step.over)
+    assert not isinstance(step.over, pl.Counting)
     outcome = frame.query(step.over, reader=Reader.LOOP)
     if outcome.locking_query is not None:
         return _locked_rows(frame, step.places, cursor_over(frame, outcome, scroll=False))
@@ -47,15 +46,13 @@ def _number(frame: Activation, sql: pl.Sql, what: str) -> int:
     return value
 
 
-def _numbers(frame: Activation, slot: int, over: pl.Counting) -> Generator[None, None, None]:
+def numbers_of(frame: Activation, over: pl.Counting) -> range:
     first = _number(frame, over.first, "lower bound")
     last = _number(frame, over.last, "upper bound")
     by = 1 if over.by is None else _number(frame, over.by, "BY value")
     if by <= 0:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "BY value of FOR loop must be greater than zero")
-    for number in range(first, last - 1, -by) if over.reverse else range(first, last + 1, by):
-        frame.values[slot] = number
-        yield
+    return range(first, last - 1, -by) if over.reverse else range(first, last + 1, by)
 
 
 def _rows(

@@ -34,8 +34,8 @@ from txndb.sql.routines.built_in_triggers import fire_built_in
 from txndb.sql.routines.call_stack import STEPS_OF_SQL, CallStack, RunningStatement
 from txndb.sql.routines.compiled import CompiledRoutine
 from txndb.sql.routines.frame import Activation, run_sql_function
-from txndb.sql.routines.interpreter import Interpreter
 from txndb.sql.routines.shared_snapshot import SharedSnapshot
+from txndb.sql.routines.statements import Call
 from txndb.sql.routines.subqueries import BuiltSubqueries, build_subquery
 from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.planning.source import Source
@@ -96,6 +96,8 @@ class Routines:
             return await bridged(work())
         finally:
             call_stack.running.pop()
+            if not call_stack.running:
+                call_stack.forget_checks()
             if outer is not None:
                 call_stack.block = self._context.info.running = outer
             call_stack.snapshot = snapshot
@@ -202,10 +204,10 @@ class Routines:
         if isinstance(code, list):
             work = partial(run_sql_function, frame, code)
             return self._nested(work, lambda: f'SQL function "{function.name}"', steady=steady)
-        interpreter = Interpreter(frame, code)
-        return self._nested(partial(interpreter.run), interpreter.where, steady=steady)
+        call = Call(frame, code)
+        return self._nested(call.run, call.where, steady=steady)
 
-    def _nested(self, work: partial[T], place: Callable[[], str], *, steady: bool) -> T:
+    def _nested(self, work: Callable[[], T], place: Callable[[], str], *, steady: bool) -> T:
         """Run `work` one level deeper in the call stack. `place` returns its line of an error's CONTEXT."""
         call_stack = self.call_stack
         if len(call_stack.places) >= DEPTH_MAX:
@@ -217,7 +219,7 @@ class Routines:
         if not steady:
             call_stack.snapshot = None
         try:
-            return work() if len(call_stack.places) % CALLS_A_STACK else on_new_stack(work)
+            return work() if len(call_stack.places) % CALLS_A_STACK else on_new_stack(partial(work))
         except RecursionError:
             raise sql_error(SqlState.STATEMENT_TOO_COMPLEX, "stack depth limit exceeded") from None
         except TxndbError as error:

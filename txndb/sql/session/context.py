@@ -113,6 +113,8 @@ class SessionContext:
         self.committed_range_count = 0
         """The number of ranges in which the running statement has committed."""
         self.settings_version = 0
+        self.full_settings_version = 0
+        """The `settings_version` after the last `apply_settings`."""
         """A counter that increases whenever a setting changes."""
         self.apply_settings()
 
@@ -159,10 +161,15 @@ class SessionContext:
         with reading(self.services, block if block is not None and block.started else None) as reader:
             yield self.use_catalog(await reader.catalog_use.tracking_catalog(), reader)
 
+    def apply_search_path(self) -> None:
+        """Like `apply_settings`, if only `search_path` has changed, and the client need not be told."""
+        self.settings_version += 1
+        self.identity.apply_settings()
+
     def apply_settings(self) -> None:
         """Refresh the values that are derived from settings."""
         settings = self.settings
-        self.settings_version += 1
+        self.full_settings_version = self.settings_version = self.settings_version + 1
         self.parameters |= settings.reported()
         self.parameters["server_version"] = f"{settings.get('server_version')} (txndb {RELEASE})"
         self.identity.apply_settings()

@@ -34,7 +34,7 @@ from txndb.sql.types.representations import Representation, ValueKind
 P = ParamSpec("P")
 
 
-class SqlType(msgspec.Struct, frozen=True, gc=False):
+class SqlType(msgspec.Struct, frozen=True, gc=False, cache_hash=True):
     """A SQL type together with its modifier, such as `varchar(20)`.
 
     For an array type, `element` is the OID of its element type. `array` is the OID of the type of arrays of this type.

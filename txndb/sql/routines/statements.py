@@ -1,15 +1,14 @@
-"""A tree-walking interpreter for PL/pgSQL.
+"""What the statements of PL/pgSQL do. The code that `control_flow` generates calls these methods.
 
-Each statement has a method, which returns None or the EXIT, CONTINUE or RETURN that is propagating. The code is
-synchronous Python: where SQL has to wait, it waits in place (`sql.bridge`).
+They are synchronous Python: where SQL has to wait, it waits in place (`sql.bridge`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from functools import partial
-from typing import Any, Final, Protocol, cast
+from typing import Final, NoReturn, Protocol, cast
 
 from msgspec.structs import replace
 
@@ -22,15 +21,14 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import CallProcedure, Do
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.plpgsql.conditions import codes_of
+from txndb.sql.routines.control_flow import Leaving, Part
 from txndb.sql.routines.cursors import close_cursor, fetch_rows, open_cursor
 from txndb.sql.routines.frame import Activation
-from txndb.sql.routines.loops import rounds_of
+from txndb.sql.routines.loops import numbers_of, rounds_of
 from txndb.sql.session.statement_kinds import PLANNED
 from txndb.sql.types.core import BOOL, INT8, OID, RECORD, TEXT, UNKNOWN, VOID
 from txndb.sql.types.nested.records import class_of, field_types, record_class
 from txndb.sql.types.representations import ValueKind
-
-Leaving = pl.Jump | pl.Return | None
 
 _STACKED: Final = {
     "returned_sqlstate": "code",
@@ -54,18 +52,33 @@ class _Procedures(Protocol):
     def call_procedure(self, found: Executable, params: Sequence[Datum], *, may_commit: bool) -> Datum: ...
 
 
-class Interpreter:
-    """The interpreter state of one call."""
+class Call:
+    """The state of one call of a PL/pgSQL routine."""
+
+    __slots__ = (
+        "_call_stack",
+        "_function",
+        "_handled",
+        "_row_count",
+        "at",
+        "frame",
+        "returned",
+        "rounds",
+        "step",
+    )
+
+    rounds: Iterable[object]
+    """The rounds of the FOR loop that is about to begin."""
 
     def __init__(self, frame: Activation, routine: pl.Routine) -> None:
         self.frame = frame
         self._call_stack = frame.call_stack
+        self.step = frame.call_stack.step
         self._function = frame.program.function
-        self._routine = routine
-        self._at: pl.Step = routine.block
+        self.at: pl.Step = routine.block
         self._row_count = 0
         self._handled: TxndbError | None = None
-        self._returned = frame.new_result()
+        self.returned = frame.new_result()
 
     def where(self) -> str:
         """Return this call's line of an error's CONTEXT, which names the function, line number and statement."""
@@ -73,16 +86,17 @@ class Interpreter:
         context = self._call_stack.context.functions
         naming = replace(context, catalog=context.catalog.tracking(None))
         name = signature_of(naming, function) if function.id else function.name
-        return f"PL/pgSQL function {name} line {self._at.line} at {self._at.title}"
+        return f"PL/pgSQL function {name} line {self.at.line} at {self.at.title}"
 
     def run(self) -> Datum:
         """Run the function and return its result. For SETOF, that is a sequence of one-element tuples."""
         self.frame.set_found(False)
-        self._block(self._routine.block)
+        assert self.frame.program.code is not None
+        self.frame.program.code.main.run(self)
         if self._function.returns_set:
-            return self._returned
-        if self._returned:
-            return self._returned[0][0]
+            return self.returned
+        if self.returned:
+            return self.returned[0][0]
         if self.frame.program.outputs:
             return self._outputs()
         if self._function.result.type_oid != VOID.oid:
@@ -92,97 +106,81 @@ class Interpreter:
             )
         return ""
 
-    def _steps(self, steps: pl.Steps) -> Leaving:
-        self._call_stack.step(len(steps) + 1)
-        for step in steps:
-            self._at = step
-            leaving = _HANDLERS[type(step)](self, step)
-            if leaving is not None:
-                return leaving
-        return None
-
     # --- blocks
 
-    def _block(self, block: pl.Block) -> Leaving:
+    def declare(self, slot: int) -> None:
         frame = self.frame
-        for slot in block.declared:
-            variable = frame.variable(slot)
-            if variable.query is not None:
-                frame.values[slot] = variable.name
-                frame.open_cursor_slots -= {slot}
-            else:
-                frame.assign(
-                    pl.Place(slot),
-                    *(frame.evaluate(variable.default) if variable.default else (None, UNKNOWN)),
-                )
-        leaving = self._guarded(block) if block.handlers else self._steps(block.body)
+        variable = frame.variable(slot)
+        if variable.query is not None:
+            frame.values[slot] = variable.name
+            frame.open_cursor_slots -= {slot}
+        else:
+            frame.assign(
+                pl.Place(slot), *(frame.evaluate(variable.default) if variable.default else (None, UNKNOWN))
+            )
+
+    def run_block(self, block: pl.Block, parts: Sequence[Part]) -> Leaving:
+        """Run a block's body, which is the first of `parts`. The others are its handlers."""
+        leaving = self._guarded(block, parts) if block.handlers else parts[0].run(self)
         return (
             None if isinstance(leaving, pl.Jump) and block.label and leaving.label == block.label else leaving
         )
 
-    def _guarded(self, block: pl.Block) -> Leaving:
+    def _guarded(self, block: pl.Block, parts: Sequence[Part]) -> Leaving:
         outcome = self._call_stack.attempt(
-            partial(self._steps, block.body), lambda e: _handler(block, e) is not None
+            partial(parts[0].run, self), lambda e: _handler_number(block, e) > 0
         )
         if not isinstance(outcome, TxndbError):
             return outcome
         drop_tracebacks(outcome)
         outcome.context = outcome.context or self._call_stack.backtrace()
         self.frame.values[block.sqlstate : block.sqlstate + 2] = outcome.code, outcome.message
+        self.frame.ready.clear()
         outer = self._handled
         self._handled = outcome
         try:
-            return self._steps(_handler(block, outcome) or ())
+            return parts[_handler_number(block, outcome)].run(self)
         finally:
             self._handled = outer
 
-    def _if(self, step: pl.If) -> Leaving:
-        if step.operand is not None:
-            value, type_ = self.frame.evaluate(step.operand)
-            self.frame.values[step.slot] = record_class((type_,))((value,))
-        for condition, body in step.branches:
-            if self.frame.value(condition, BOOL):
-                return self._steps(body)
-        if step.otherwise is None:
-            raise sql_error(
-                SqlState.CASE_NOT_FOUND, "case not found", hint="CASE statement is missing ELSE part."
-            )
-        return self._steps(step.otherwise)
+    def set_operand(self, step: pl.If) -> None:
+        assert step.operand is not None
+        value, type_ = self.frame.evaluate(step.operand)
+        self.frame.values[step.slot] = record_class((type_,))((value,))
+
+    def case_not_found(self) -> NoReturn:
+        raise sql_error(
+            SqlState.CASE_NOT_FOUND, "case not found", hint="CASE statement is missing ELSE part."
+        )
 
     # --- loops
 
-    def _loop(self, step: pl.While | pl.For, rounds: Iterator[object]) -> tuple[Leaving, bool]:
-        """Run a loop's body once for each item of `rounds`.
+    def iterate(self, step: pl.For, run: Callable[[Call], Leaving]) -> Leaving:
+        """Run a FOR loop, and set FOUND to whether its body has run."""
+        frame = self.frame
+        if isinstance(step.over, pl.Counting):
+            self.rounds = numbers_of(frame, step.over)
+            any_round = bool(self.rounds)
+            frame.ready.clear()
+            leaving = run(self)
+        else:
+            any_round = False
 
-        Return the RETURN, or the EXIT or CONTINUE for an outer label, that ended the loop, if any, and whether the body
-        ran.
-        """
-        any_round = False
-        for _ in rounds:
-            any_round = True
-            leaving = self._steps(step.body)
-            if leaving is not None:
-                if isinstance(leaving, pl.Return) or leaving.label not in ("", step.label):
-                    return leaving, True
-                if leaving.leaves:
-                    break
-            self._at = step
-        return None, any_round
+            def noting(rounds: Iterator[None]) -> Iterator[None]:
+                nonlocal any_round
+                for _ in rounds:
+                    any_round = True
+                    yield
 
-    def _while(self, step: pl.While) -> Leaving:
-        return self._loop(step, iter(partial(self._holds, step.condition), False))[0]
-
-    def _for(self, step: pl.For) -> Leaving:
-        with closing(rounds_of(self.frame, step)) as rounds:
-            leaving, any_round = self._loop(step, rounds)
-        self.frame.set_found(any_round)
+            with closing(rounds_of(frame, step)) as rounds:
+                self.rounds = noting(rounds)
+                leaving = run(self)
+            frame.ready.clear()
+        frame.set_found(any_round)
         return leaving
 
-    def _holds(self, condition: pl.Sql | None) -> bool:
-        return condition is None or self.frame.value(condition, BOOL) is True
-
-    def _jump(self, step: pl.Jump) -> Leaving:
-        return step if self._holds(step.condition) else None
+    def _holds(self, condition: pl.Sql) -> bool:
+        return self.frame.value(condition, BOOL) is True
 
     # --- results
 
@@ -195,7 +193,7 @@ class Interpreter:
             else values[0]
         )
 
-    def _result(self, sql: pl.Sql) -> Datum:
+    def result(self, sql: pl.Sql) -> Datum:
         frame = self.frame
         value, type_ = frame.evaluate(sql)
         wanted = frame.program.result.type
@@ -208,22 +206,17 @@ class Interpreter:
             frame.must_fit(field_types(value), "returned record type does not match expected record type")
         return frame.result(value, type_)
 
-    def _return(self, step: pl.Return) -> Leaving:
-        if step.value is not None:
-            self._returned = [(self._result(step.value),)]
-        return step
-
     def _add_result_row(self, value: Datum) -> None:
-        self._returned.append((value,))
+        self.returned.append((value,))
 
-    def _return_next(self, step: pl.ReturnNext) -> None:
+    def return_next(self, step: pl.ReturnNext) -> None:
         if step.value:
-            value = self._result(step.value)
+            value = self.result(step.value)
             self._add_result_row(self.frame.null_result_row() if value is None else value)
         else:
             self._add_result_row(self._outputs() if self.frame.program.outputs else "")
 
-    def _return_query(self, step: pl.ReturnQuery) -> None:
+    def return_query(self, step: pl.ReturnQuery) -> None:
         frame = self.frame
         rows, made = frame.rows(step.query)
         frame.must_fit(made.types, "structure of query does not match function result type")
@@ -241,10 +234,10 @@ class Interpreter:
         self._row_count = count
         self.frame.set_found(count > 0)
 
-    def _assign(self, step: pl.Assign) -> None:
+    def assign(self, step: pl.Assign) -> None:
         self.frame.assign(step.place, *self.frame.evaluate(step.value))
 
-    def _run(self, step: pl.Run) -> None:
+    def run_sql(self, step: pl.Run) -> None:
         frame = self.frame
         query = step.query
         node = query.node if isinstance(query, pl.Sql) else None
@@ -309,19 +302,25 @@ class Interpreter:
     def _may_commit(self) -> bool:
         return self.frame.may_commit and not self._call_stack.block.savepoints
 
-    def _end_transaction(self, step: pl.EndTransaction) -> None:
+    def end_transaction(self, step: pl.EndTransaction) -> None:
         if not self._may_commit():
             raise sql_error(SqlState.INVALID_TRANSACTION_TERMINATION, "invalid transaction termination")
         self._call_stack.next_transaction(
             commit=step.commits, chain=step.chains, isolation=step.next_isolation
         )
 
-    def _fetch(self, step: pl.Fetch) -> None:
+    def open(self, step: pl.Open) -> None:
+        open_cursor(self.frame, step)
+
+    def close(self, step: pl.Close) -> None:
+        close_cursor(self.frame, step.slot)
+
+    def fetch(self, step: pl.Fetch) -> None:
         self._counted(fetch_rows(self.frame, step))
 
     # --- errors
 
-    def _raise(self, step: pl.Raise) -> None:
+    def raise_(self, step: pl.Raise) -> None:
         if not step.level:
             raise self._being_handled("RAISE without parameters")
         given = {"errcode": step.condition} if step.condition else {}
@@ -346,7 +345,7 @@ class Interpreter:
             raise error
         self._call_stack.notice(step.level, error)
 
-    def _assert(self, step: pl.Assert) -> None:
+    def assert_(self, step: pl.Assert) -> None:
         if self._call_stack.context.settings.get("plpgsql.check_asserts") == "on" and not self._holds(
             step.condition
         ):
@@ -361,7 +360,7 @@ class Interpreter:
             )
         return self._handled
 
-    def _diagnostics(self, step: pl.Diagnostics) -> None:
+    def diagnostics(self, step: pl.Diagnostics) -> None:
         error = self._being_handled("GET STACKED DIAGNOSTICS") if step.stacked else None
         for place, item in step.items:
             if item == "row_count":
@@ -375,31 +374,11 @@ class Interpreter:
                 self.frame.assign(place, text, TEXT)
 
 
-def _handler(block: pl.Block, error: TxndbError) -> pl.Steps | None:
-    for handler in block.handlers:
+def _handler_number(block: pl.Block, error: TxndbError) -> int:
+    """Return the number, from 1, of the first handler for an error, or 0."""
+    for number, handler in enumerate(block.handlers, 1):
         if any(
             error.code.startswith(code) if code else error.code not in _NOT_OTHERS for code in handler.codes
         ):
-            return handler.body
-    return None
-
-
-_HANDLERS: Final[dict[type, Callable[[Interpreter, Any], Leaving]]] = {
-    pl.Block: Interpreter._block,
-    pl.Assign: Interpreter._assign,
-    pl.If: Interpreter._if,
-    pl.While: Interpreter._while,
-    pl.For: Interpreter._for,
-    pl.Jump: Interpreter._jump,
-    pl.Return: Interpreter._return,
-    pl.ReturnNext: Interpreter._return_next,
-    pl.ReturnQuery: Interpreter._return_query,
-    pl.Raise: Interpreter._raise,
-    pl.Assert: Interpreter._assert,
-    pl.Run: Interpreter._run,
-    pl.Diagnostics: Interpreter._diagnostics,
-    pl.Open: lambda self, step: open_cursor(self.frame, step),
-    pl.Fetch: Interpreter._fetch,
-    pl.Close: lambda self, step: close_cursor(self.frame, step.slot),
-    pl.EndTransaction: Interpreter._end_transaction,
-}
+            return number
+    return 0
