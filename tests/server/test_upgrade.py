@@ -154,6 +154,9 @@ def test_rolling_upgrade_and_rollback_fail_no_client_of_another_node(tmp_path, s
     with Writer(cluster.nodes[1], acknowledged):
         wait_until(lambda: cluster.versions(1, 2, 3) == {BINARY_VERSION})
         jobs = "SELECT status FROM txndb_internal.jobs WHERE job_type = 'UPGRADE'"
+        wait_until(lambda: cluster.query(2, jobs))
+        [(job_id,)] = cluster.query(2, jobs.replace("status", "job_id"))
+        cluster.query(2, f"PAUSE JOB {job_id}", f"RESUME JOB {job_id}")  # It then begins at once.
         wait_until(lambda: cluster.query(2, jobs) == [("succeeded",)])
     cluster.query(3, "INSERT INTO powers VALUES (-19)")  # With the older results, both keys would be zero.
     use_definitions(cluster.nodes.values())

@@ -36,6 +36,12 @@ RESULTS = {
 }
 """The cluster version that stored an expression, and its results then and now."""
 JOBS = "SELECT status, error_code FROM txndb_internal.jobs WHERE job_type = 'UPGRADE' ORDER BY job_id"
+START_DELAY_US = correction_job.START_DELAY_US
+
+
+@pytest.fixture(autouse=True)
+def _without_delay(monkeypatch):
+    monkeypatch.setattr(correction_job, "START_DELAY_US", 0)
 
 
 async def run(session, script):
@@ -506,6 +512,16 @@ def test_correction_beside_writers_survives_a_power_loss(monkeypatch, delay_us):
     assert len(world.at(2, "SET enable_seqscan = off", SMALL)) == 24
     assert world.at(3, "INSPECT DATABASE") == []
     assert not any(world.node(number).health.warnings() for number in (1, 2, 3))
+
+
+def test_job_spares_the_first_transactions_after_an_upgrade(monkeypatch):
+    monkeypatch.setattr(correction_job, "START_DELAY_US", START_DELAY_US)
+    with starting_as(22, POWERS):
+        world = LeaseWorld()
+    world.wait(10)
+    assert world.at(2, JOBS) == [("running", None)]
+    world.wait(30)
+    assert world.at(2, JOBS) == [("succeeded", None)]
 
 
 def test_health_check_of_every_node_names_a_generated_column_until_it_is_defined_again():

@@ -60,6 +60,11 @@ from txndb.upgrades.search_paths import SearchPaths
 DESCRIPTION: Final = "correct the definitions that an earlier release stored"
 RETRY_US: Final = 3600 * 1_000_000
 """How long after a job has failed or was canceled the next one starts."""
+START_DELAY_US: Final = 30_000_000
+"""The job waits this long, so that an operator can pause it, and the clients that return after an upgrade get through.
+
+Like any DDL, a correction aborts the open transactions that use its objects.
+"""
 
 
 class _Details(msgspec.Struct, frozen=True):
@@ -75,6 +80,8 @@ async def start_if_due(services: SqlServices) -> None:
             return
     owner = JobOwner(ROOT_ROLE_ID, "root", 0, "", services.host.node)
     record = await new_record(services, JobType.UPGRADE, DESCRIPTION, owner)
+    record.expires_us = now_us + START_DELAY_US
+    record.running_status = "waiting to begin"
 
     async def create(txn: Txn) -> None:
         store_job(txn, record, _Details())
