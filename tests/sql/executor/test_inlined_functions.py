@@ -122,3 +122,69 @@ def test_stable_call_without_row_arguments_runs_once_unless_the_statement_has_ef
     assert len(conn.notices) == 2
     changing = conn.execute("SELECT set_config('my.id', k::text, false) = me() FROM t")
     assert set(changing) == {(True,)}
+
+
+def rows_with_and_without_inlining(monkeypatch, definitions, queries):
+    """Yield the column names and rows of the queries twice: with inlined functions, and with calls."""
+    for depth in (function_bodies.DEPTH_MAX, 0):
+        monkeypatch.setattr(function_bodies, "DEPTH_MAX", depth)
+        with txndb.connect(":memory:", autocommit=True) as conn:
+            conn.execute(definitions)
+            cursors = map(conn.execute, queries)
+            yield [([d[0] for d in c.description], sorted(map(str, c.fetchall()))) for c in cursors]
+
+
+def test_collations_cross_an_inlined_function_as_they_cross_a_call(monkeypatch):
+    definitions = """
+        CREATE TABLE words (w text COLLATE "en-x-icu"); INSERT INTO words VALUES ('a');
+        CREATE FUNCTION field(r words) RETURNS text LANGUAGE sql RETURN r.w;
+        CREATE FUNCTION in_c(a text) RETURNS text LANGUAGE sql RETURN a COLLATE "C";
+        CREATE FUNCTION fixed(a text) RETURNS SETOF bool LANGUAGE sql STABLE BEGIN ATOMIC SELECT a < 'B'; END;
+        CREATE FUNCTION second(a text, b text) RETURNS SETOF bool LANGUAGE sql STABLE AS $$ SELECT b < 'B' $$;
+        CREATE FUNCTION own(a text) RETURNS SETOF bool LANGUAGE sql STABLE AS $$ SELECT a < 'B' COLLATE "en-x-icu" $$;
+    """
+    queries = (
+        "SELECT field(words) < 'B' FROM words",
+        "SELECT in_c('a') < 'B' COLLATE \"en-x-icu\"",
+        "SELECT * FROM words, fixed(w), second(w, 'a'), own(w COLLATE \"C\")",
+    )
+    inlined, called = rows_with_and_without_inlining(monkeypatch, definitions, queries)
+    assert inlined == called
+
+
+def test_inlining_keeps_grouping_keys_apart(monkeypatch):
+    definitions = """
+        CREATE FUNCTION net(v int) RETURNS int LANGUAGE sql RETURN v + 1;
+        CREATE FUNCTION gross(v int) RETURNS int LANGUAGE sql RETURN v + 1;
+        CREATE FUNCTION totals(a int, b int) RETURNS TABLE (x int, y int) LANGUAGE sql STABLE
+            AS 'SELECT a, b GROUP BY ROLLUP (a)';
+    """
+    queries = (
+        "SELECT net(g), gross(g) FROM generate_series(1, 2) g GROUP BY CUBE (net(g), gross(g))",
+        "SELECT * FROM generate_series(1, 2) g, totals(g, g)",
+    )
+    inlined, called = rows_with_and_without_inlining(monkeypatch, definitions, queries)
+    assert inlined == called
+
+
+def test_scalar_function_in_from_is_named_after_its_out_parameter(conn):
+    conn.execute("CREATE FUNCTION next_of(a int, OUT b int) LANGUAGE sql AS 'SELECT a + 1'")
+    assert conn.execute("SELECT b FROM next_of(1)").fetchall() == [(2,)]
+
+
+def test_function_with_a_subquery_in_values_can_be_called_in_a_correlated_cte(conn):
+    conn.execute(
+        "CREATE FUNCTION ends(n int) RETURNS SETOF int LANGUAGE sql STABLE AS 'VALUES ((SELECT min(k) FROM t)), (n)'"
+    )
+    query = "SELECT (WITH c AS (SELECT * FROM ends(k)) SELECT sum(ends) FROM c) FROM t WHERE k = 5"
+    assert conn.execute(query).fetchall() == [(6,)]
+
+
+def test_policy_may_call_a_function_that_reads_its_table(conn):
+    conn.execute(
+        "CREATE ROLE ann; GRANT ALL ON t TO ann; ALTER TABLE t ENABLE ROW LEVEL SECURITY;"
+        "CREATE POLICY reads ON t FOR SELECT USING (k < (SELECT 5));"
+        "CREATE POLICY changes ON t FOR UPDATE USING (k IN (SELECT k FROM above(3)))"
+    )
+    conn.execute("SET ROLE ann")
+    assert conn.execute("UPDATE t SET v = v RETURNING k").fetchall() == [(4,)]

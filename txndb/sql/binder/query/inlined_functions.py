@@ -10,16 +10,16 @@ from msgspec.structs import replace
 from txndb.exceptions import SqlError
 from txndb.sql.binder.query.views import inside_definition
 from txndb.sql.binder.scalar.calls import gives_whole_result
-from txndb.sql.binder.scalar.coerce import coerce
+from txndb.sql.binder.scalar.coerce import coerce, retype
 from txndb.sql.binder.scalar.expressions import ExprBinder
-from txndb.sql.binder.scalar.function_bodies import try_body
-from txndb.sql.binder.scope import Scope
+from txndb.sql.binder.scalar.function_bodies import can_take_collation, try_body
+from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.descriptors import FunctionDesc
 from txndb.sql.catalog.rowtypes import attributes_of, fields_of
 from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import OUTER_PARAM, Call, Expr, Param, walk
-from txndb.sql.plan.logical import Logical, Project
+from txndb.sql.plan.logical import Logical, Project, is_volatile_plan
 from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.casts import Coercion
 from txndb.sql.types.representations import ValueKind
@@ -56,17 +56,18 @@ def inlined_rows(exprs: ExprBinder, call: Expr, name: str, flags: tuple[bool, bo
         return None
     parts = [part for arg in call.args for part in walk(arg)]
     is_lateral = any(isinstance(part, Param) and part.index >= OUTER_PARAM for part in parts)
-    # A CTE would be computed only once, for the first outer row.
-    if is_whole == is_row or (
-        is_lateral and any(isinstance(node, ast.CommonTable) for node in nodes_in(query))
-    ):
+    # A CTE would be computed only once, for the first outer row. Grouping sets would take equal arguments for one key.
+    obstacles = (ast.GroupingSet, ast.CommonTable) if is_lateral else (ast.GroupingSet,)
+    if is_whole == is_row or any(isinstance(node, obstacles) for node in nodes_in(query)):
+        return None
+    if is_volatile_plan(plan) or (args := _as_parameters(inner, call.args)) is None:
         return None
     if not any(isinstance(part, Call) and part.needs == "session" for part in parts):
         st.calls, st.shares_snapshot = flags
     assert inner.variables is not None
     saved = st.inlining, st.is_top
     with inside_definition(st, st.required_privileges.user):
-        st.variables = replace(inner.variables, values=call.args)
+        st.variables = replace(inner.variables, values=args)
         st.inlining = inner.inlining
         st.is_top = False
         try:
@@ -76,3 +77,14 @@ def inlined_rows(exprs: ExprBinder, call: Expr, name: str, flags: tuple[bool, bo
     pairs = zip(plan.columns, fields, strict=True)
     values = tuple(coerce(st, column, type_, Coercion.ASSIGNMENT) for column, (type_, _) in pairs)
     return Project(tuple(st.new_col(*field) for field in fields), plan, values)
+
+
+def _as_parameters(inner: BindContext, args: tuple[Expr, ...]) -> list[Expr] | None:
+    """Give the arguments the collations that the function's parameters have, or return None if that fails."""
+    values = []
+    for arg, type_ in zip(args, inner.param_types, strict=True):
+        assert type_ is not None
+        if not can_take_collation(inner, arg, type_):
+            return None
+        values.append(arg if type_.collation in (None, arg.type.collation) else retype(arg, type_))
+    return values

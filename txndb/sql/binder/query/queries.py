@@ -469,6 +469,17 @@ class SelectBinder:
             )
         plan = bind_from(self.queries, select.from_, self.scope)
         plan = self.queries.filtered(plan, self.scope, select.where)
+        inlining = self.st.inlining
+        if any(isinstance(item, ast.GroupingSet) for item in select.group_by):
+            self.st.inlining = None  # Functions with the same body are different keys.
+        try:
+            return self._bind_result(plan)
+        finally:
+            self.st.inlining = inlining
+
+    def _bind_result(self, plan: Logical) -> tuple[Logical, list[str]]:
+        """Bind the clauses that apply to the rows of FROM and WHERE."""
+        select = self.select
         if self.query.locking:
             if select.distinct:
                 self._must_not_lock("DISTINCT clause")

@@ -150,7 +150,7 @@ def _of_user(
     exprs: ExprBinder, item: ast.FunctionRef, call: ast.FunctionCall, defined: SqlType | None
 ) -> _Rows | None:
     try:
-        value = bind_routine(exprs, call, defined)
+        value = bind_routine(exprs, call, defined, is_from_item=True)
     except TxndbError as error:
         error.position = error.position or call.pos
         raise

@@ -77,11 +77,17 @@ def _collated_result(
 
 
 def bind_routine(
-    binder: BindsExprs, node: ast.FunctionCall, defined: SqlType | None = None, *, procedure: bool = False
+    binder: BindsExprs,
+    node: ast.FunctionCall,
+    defined: SqlType | None = None,
+    *,
+    procedure: bool = False,
+    is_from_item: bool = False,
 ) -> Expr | None:
     """Bind a call of a user-defined routine, as a `SetCall` if it returns a set. Return None for a built-in function.
 
-    `defined` is the row type given by a column definition list, as in `FROM f() AS t(a int, b text)`.
+    `defined` is the row type given by a column definition list, as in `FROM f() AS t(a int, b text)`. The
+    call of a FROM item stays a call, because the function names the item's columns.
     """
     st = binder.st
     if node.name[-1] in _POPULATING and len(node.args) == 2 and node.oid <= 0:
@@ -137,7 +143,13 @@ def bind_routine(
         resolver.calls[node.pos] = function.id, casts
     if function.aggregate or node.pos:  # other calls check EXECUTE when they run
         st.required_privileges.functions.append(function)
-    return _call(binder, node, function, found, args, defined)
+    call = _call(binder, node, function, found, args, defined)
+    if not is_from_item and (body := inlined_value(st, function, call)) is not None:
+        return body
+    st.calls = True
+    st.may_write |= function.effective_volatility == "v"
+    st.shares_snapshot |= function.effective_volatility != "v"
+    return _as_set(call, node) if function.returns_set else call
 
 
 def _constructed_type(st: BindContext, node: ast.FunctionCall) -> TypeDesc | None:
@@ -175,7 +187,7 @@ def _call(
     found: Overload,
     args: list[Expr],
     defined: SqlType | None,
-) -> Expr:
+) -> Call:
     st = binder.st
     given = list(zip(found.places, found.args, args, strict=True))
     for at, argument in enumerate(function.arguments):
@@ -227,15 +239,9 @@ def _call(
     routine = RoutineCall(function.id, types, result, written, inherited, function_version)
     schema = st.catalog.by_id(function.schema_id)
     name = f"{schema.name if schema else ''}.{function.name}"
-    call = Call(
+    return Call(
         result, name, tuple(inputs), routine, None, function.strict, function.effective_volatility, "session"
     )
-    if (body := inlined_value(st, function, call)) is not None:
-        return body
-    st.calls = True
-    st.may_write |= function.effective_volatility == "v"
-    st.shares_snapshot |= function.effective_volatility != "v"
-    return _as_set(call, node) if function.returns_set else call
 
 
 def _as_set(call: Expr, node: ast.FunctionCall) -> SetCall:

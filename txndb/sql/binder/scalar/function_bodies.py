@@ -41,6 +41,7 @@ from txndb.sql.plan.expr import (
 from txndb.sql.plan.logical import Logical, Project
 from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.casts import Coercion
+from txndb.sql.types.core import SqlType
 from txndb.sql.types.corrections import ALL_CORRECTIONS, AS_STATEMENT
 from txndb.sql.types.representations import ValueKind
 
@@ -62,9 +63,12 @@ def inlined_value(st: BindContext, function: FunctionDesc, call: Call) -> Expr |
     if (body := single_expression(query, plan)) is None or inner.outer_count or inner.scanned_tables:
         return None
     try:
-        body = retype(coerce(inner, body, call.type, Coercion.ASSIGNMENT), call.type)
+        body = coerce(inner, body, call.type, Coercion.ASSIGNMENT)
     except SqlError:
         return None
+    if not can_take_collation(st, body, call.type):
+        return None
+    body = retype(body, call.type)
     volatility = max((part.volatility for part in calls_in(body)), key=_VOLATILITIES.index, default="i")
     if volatility == "v" or (volatility == "s" and function.volatility == "i"):
         return None
@@ -81,6 +85,11 @@ def inlined_value(st: BindContext, function: FunctionDesc, call: Call) -> Expr |
     return transform(body, lambda part: call.args[part.index] if isinstance(part, Param) else None)
 
 
+def can_take_collation(st: BindContext, value: Expr, target: SqlType) -> bool:
+    """Whether `retype` gives a value the collation of `target`. A cast without one inherits that of its operand."""
+    return target.collation is not None or value.type.collation in (None, st.collation)
+
+
 def try_body(
     st: BindContext, function: FunctionDesc, call: Call
 ) -> tuple[BindContext, ast.Query, Logical] | None:
@@ -94,6 +103,7 @@ def try_body(
     ]
     inner = BindContext(st.catalog, st.info, st.virtual, list(types), st.context)
     inner.variables = Variables(argument_slots(function.name, function.inputs), len(types))
+    inner.required_privileges.in_policies += st.required_privileges.in_policies
     inner.inlining = (*(st.inlining or ()), function.id)
     try:
         statements = (
