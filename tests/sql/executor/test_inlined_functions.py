@@ -188,3 +188,40 @@ def test_policy_may_call_a_function_that_reads_its_table(conn):
     )
     conn.execute("SET ROLE ann")
     assert conn.execute("UPDATE t SET v = v RETURNING k").fetchall() == [(4,)]
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "LANGUAGE sql RETURN gen_random_uuid()",
+        "LANGUAGE plpgsql AS 'BEGIN RETURN gen_random_uuid(); END'",
+        "LANGUAGE plpgsql AS $$ DECLARE u uuid; BEGIN EXECUTE 'SELECT uuidv4()' INTO u; RETURN u; END $$",
+    ],
+    ids=["sql", "plpgsql", "dynamic"],
+)
+def test_stable_function_that_is_really_volatile_runs_for_each_row(conn, body):
+    conn.execute(f"CREATE FUNCTION new_id() RETURNS uuid STABLE {body}")
+    assert len(set(conn.execute("SELECT new_id()::text FROM t"))) == 20
+
+
+def test_argument_that_calls_a_routine_is_computed_once(conn):
+    conn.execute(
+        "CREATE FUNCTION costly(k int) RETURNS int LANGUAGE plpgsql STABLE "
+        "AS $$ BEGIN RAISE NOTICE 'called'; RETURN k; END $$"
+    )
+    conn.execute("SELECT twice(costly(k)) FROM t WHERE k = 1")
+    assert len(conn.notices) == 1
+
+
+def test_work_of_inlining_does_not_grow_exponentially_with_nesting(conn, monkeypatch):
+    conn.execute("CREATE FUNCTION f0(x int) RETURNS int LANGUAGE sql STABLE AS 'SELECT x + 1'")
+    for level in (1, 2, 3):
+        branches = " ".join(f"WHEN {number} THEN f{level - 1}(x)" for number in range(8))
+        conn.execute(
+            f"CREATE FUNCTION f{level}(x int) RETURNS int LANGUAGE sql STABLE AS 'SELECT CASE x {branches} END'"
+        )
+    parsed = []
+    parse = function_bodies.parse
+    monkeypatch.setattr(function_bodies, "parse", lambda text: parsed.append(text) or parse(text))
+    plan_of(conn, "SELECT f3(k) FROM t GROUP BY f3(k)")
+    assert len(parsed) < 200

@@ -181,6 +181,8 @@ class BindContext:
 
     It calls a built-in function that would behave differently there (rule B4).
     """
+    calls_volatile = False
+    """Whether the statement calls a volatile built-in function, even one without effects such as random()."""
     all_typed = False
     """Whether a parameter whose type nothing determines is an error (42P18)."""
     lifted_strings: frozenset[int] = frozenset()
@@ -212,6 +214,8 @@ class BindContext:
     """Whether the statement's own syntax must be bound as in a stored definition, which it will become or match."""
     inlining: tuple[int, ...] | None = None
     """The ids of the SQL functions whose bodies are being bound in place, or None where calls must stay calls."""
+    tried_function_ids: list[int] | None = None
+    """If this context tries a function's body, the functions that have been tried for the outermost call."""
     query_binder: Callable[[BindContext], Any] | None = None
     """Makes the `QueryBinder` of such a body, which is in a layer above that of expressions."""
     is_in_older_routine = False

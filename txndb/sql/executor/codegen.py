@@ -300,11 +300,14 @@ class Codegen:
         yield
         self._guards -= applies
 
-    def _once(self, source: str) -> str:
+    def _once(self, source: str, *, calls_routine: bool = False) -> str:
         """Return source that computes a value for the first row that needs it, and reuses it for the others."""
         name = self.temp()
         self._nodes += 2
         self.preamble.append(f"{name} = []")
+        if calls_routine:
+            keep = self.bind(_keep_unless_volatile, "f")
+            return f"({name}[0] if {name} else {keep}({name}, ctx, ctx.volatile_count, {source}))"
         return f"({name}[0] if {name} else {name}.append({source}) or {name}[0])"
 
     def _call(self, expr: Call) -> str:
@@ -324,7 +327,10 @@ class Codegen:
             self.repeats = False
             source = self._plain_call(expr)
             self.repeats = True
-            return self._once(source)
+            calls_routine = any(
+                isinstance(node, Call) and isinstance(node.fn, RoutineCall) for node in walk(expr)
+            )
+            return self._once(source, calls_routine=calls_routine)
         return self._plain_call(expr)
 
     def _plain_call(self, expr: Call) -> str:
@@ -668,6 +674,16 @@ def is_invariant(expr: Expr, *, is_steady: bool = False) -> bool:
     return len(nodes) <= SMALL_NODES and all(
         _is_fixed(node) or (is_steady and _is_stable(node)) for node in nodes
     )
+
+
+def _keep_unless_volatile(kept: list[Datum], ctx: EvalContext, count_before: int, value: Datum) -> Datum:
+    """Keep a stable routine's result for the next rows, unless it has called something like gen_random_uuid().
+
+    Such a routine is declared wrongly, but PostgreSQL calls it for each row, and applications rely on that.
+    """
+    if ctx.volatile_count == count_before:
+        kept.append(value)
+    return value
 
 
 def _is_stable(node: Expr) -> bool:

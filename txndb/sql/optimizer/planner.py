@@ -158,6 +158,7 @@ def plan_statement(
         calls=bind_context.calls or (bool(changes) and _must_see_writes(roots)),
         may_write=bind_context.may_write,
         has_effects=bind_context.has_effects,
+        calls_volatile=bind_context.calls_volatile,
         draws_first=not changes and _draws_first(plan.root, bind_context),
         needs_own_transaction=bind_context.needs_own_transaction,
         relations=tuple(bind_context.relations),

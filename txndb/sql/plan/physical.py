@@ -811,6 +811,7 @@ class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
 
     See `BindContext.calls`.
     """
+    calls_volatile: bool = False
     may_write: bool = False
     has_effects: bool = False
     draws_first: bool = False

@@ -242,7 +242,9 @@ class CallStack:
             raise
         if found.plan.as_of is not None:
             raise FeatureNotSupportedError("AS OF SYSTEM TIME is not supported in a function")
-        return PlannedStatement(found, self.context.info)
+        planned = PlannedStatement(found, self.context.info)
+        self.context.env.volatile_count += planned.is_volatile
+        return planned
 
     def is_current(self, planned: PlannedStatement) -> bool:
         """Return whether a cached plan is still valid."""

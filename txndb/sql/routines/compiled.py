@@ -34,10 +34,11 @@ Convert = Callable[[Datum, EvalContext], Datum]
 class PlannedStatement:
     """The plan of one statement in a function, valid for one role, search path and set of row variable types."""
 
-    __slots__ = ("evaluate", "found", "made", "privileges_key", "search_path")
+    __slots__ = ("evaluate", "found", "is_volatile", "made", "privileges_key", "search_path")
 
     def __init__(self, found: Executable, info: SessionInfo) -> None:
         self.found = found
+        self.is_volatile = found.plan.calls_volatile or found.plan.has_effects or found.plan.may_write
         self.search_path = info.search_path
         self.privileges_key = info.privileges_key
         self.made = None if found.output is None else class_of([(c.name, c.type) for c in found.output])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Sequence
+from functools import partial
 from itertools import islice
 from typing import NamedTuple, cast
 
@@ -128,6 +129,7 @@ class Activation:
             found = self.program.plans[key] = self.call_stack.plan(
                 replace(self._source(sql), for_cursor=for_cursor)
             )
+        self.env.volatile_count += found.is_volatile
         return found
 
     # --- expressions
@@ -156,6 +158,8 @@ class Activation:
         plan = planned.found.plan
         if evaluate is None or planned.made is None or plan.calls or plan.has_effects:
             return None
+        if planned.is_volatile:
+            evaluate = partial(_counted_as_volatile, evaluate)
         (type_,) = planned.made.types
         if type_ == target.type:
             return evaluate
@@ -414,6 +418,11 @@ class Activation:
                 if output.domain_id:
                     self.call_stack.convert(field, field_type, DeclaredType(field_type, output.domain_id))
         return row
+
+
+def _counted_as_volatile(evaluate: Evaluator, row: Row, values: Sequence[Datum], env: EvalContext) -> Row:
+    env.volatile_count += 1
+    return evaluate(row, values, env)
 
 
 def run_sql_function(frame: Activation, statements: list[pl.Sql]) -> Datum:

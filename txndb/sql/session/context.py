@@ -113,9 +113,9 @@ class SessionContext:
         self.committed_range_count = 0
         """The number of ranges in which the running statement has committed."""
         self.settings_version = 0
+        """A counter that increases whenever a setting changes."""
         self.full_settings_version = 0
         """The `settings_version` after the last `apply_settings`."""
-        """A counter that increases whenever a setting changes."""
         self.apply_settings()
 
     def result_account(self) -> LastingAccount:

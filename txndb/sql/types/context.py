@@ -186,6 +186,8 @@ class EvalContext:
     database: str = ""
     ctids: Ctids = field(default_factory=Ctids)
     routines: RoutineCalls | None = None
+    volatile_count: int = 0
+    """A counter that increases whenever a routine runs a statement or an expression that is volatile."""
     calling_role_id: Callable[[], int] | None = None
     """Returns the role that has called the running SECURITY DEFINER function."""
     check_index: Callable[[int], None] | None = None

@@ -21,6 +21,7 @@ from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.acl.lists import EXECUTE
 from txndb.sql.catalog.descriptors import FunctionDesc, TableDesc
 from txndb.sql.parse import ast, parse
+from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import (
     Aggregate,
     Call,
@@ -47,6 +48,8 @@ from txndb.sql.types.representations import ValueKind
 
 DEPTH_MAX: Final = 4
 """How many inlined functions may be nested."""
+BODIES_MAX: Final = 40
+"""How many bodies may be tried for one call, with all that they call. A call that needs more stays a call."""
 BODY_CHARS_MAX: Final = 10_000
 REPEATED_NODES_MAX: Final = 4
 """The size of the largest argument that may be computed once for each of its uses."""
@@ -76,13 +79,24 @@ def inlined_value(st: BindContext, function: FunctionDesc, call: Call) -> Expr |
     if function.strict and (has_lists or not is_strict(body, len(call.args))):
         return None
     uses = Counter(part.index for part in walk(body) if isinstance(part, Param))
-    if any(uses[at] > 1 and len(list(walk(arg))) > REPEATED_NODES_MAX for at, arg in enumerate(call.args)):
+    if any(uses[at] > 1 and not _is_cheap(arg) for at, arg in enumerate(call.args)):
         return None
     st.relations |= inner.relations
     st.session_value_count += inner.session_value_count
     for flag in ("calls", "shares_snapshot", "needs_own_transaction", "reads_catalog", "resolves_names"):
         setattr(st, flag, getattr(st, flag) or getattr(inner, flag))
     return transform(body, lambda part: call.args[part.index] if isinstance(part, Param) else None)
+
+
+def _is_cheap(arg: Expr) -> bool:
+    calls_routine = any(isinstance(call.fn, RoutineCall) for call in calls_in(arg))
+    return not calls_routine and len(list(walk(arg))) <= REPEATED_NODES_MAX
+
+
+def _may_be_one_expression(query: ast.Query) -> bool:
+    """Tell from the syntax, which is much faster than binding."""
+    has_subquery = sum(isinstance(node, ast.Query) for node in nodes_in(query)) > 1
+    return isinstance(query.body, ast.Select) and not (query.body.from_ or has_subquery)
 
 
 def can_take_collation(st: BindContext, value: Expr, target: SqlType) -> bool:
@@ -98,12 +112,17 @@ def try_body(
     assert isinstance(routine, RoutineCall)
     if not (_may_be_inlined(st, function, routine) and all(map(_may_be_moved, call.args))):
         return None
+    tried_ids = [] if st.tried_function_ids is None else st.tried_function_ids
+    tried_ids.append(function.id)
+    if len(tried_ids) > BODIES_MAX:
+        return None
     types = [
         type_ for type_, formal in zip(routine.types, function.arguments, strict=True) if formal.mode in "ibv"
     ]
     inner = BindContext(st.catalog, st.info, st.virtual, list(types), st.context)
     inner.variables = Variables(argument_slots(function.name, function.inputs), len(types))
     inner.required_privileges.in_policies += st.required_privileges.in_policies
+    inner.tried_function_ids = tried_ids
     inner.inlining = (*(st.inlining or ()), function.id)
     try:
         statements = (
@@ -112,6 +131,8 @@ def try_body(
             else parse(function.body)
         )
         if len(statements) != 1 or not isinstance(statements[0], ast.Query):
+            return None
+        if not (function.returns_set or _may_be_one_expression(statements[0])):
             return None
         query = inner.variables.prepared(inner, statements[0])
         assert isinstance(query, ast.Query)
@@ -123,7 +144,7 @@ def try_body(
     except SqlError:
         return None
     does_more = inner.may_write or inner.has_effects or inner.locking_query_count or inner.as_of_clauses
-    return None if does_more else (inner, query, plan)
+    return None if does_more or len(tried_ids) > BODIES_MAX else (inner, query, plan)
 
 
 def _may_be_inlined(st: BindContext, function: FunctionDesc, call: RoutineCall) -> bool:

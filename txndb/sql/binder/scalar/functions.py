@@ -373,6 +373,7 @@ def make_function(
         function = builtin.resolve_function(name, actual, _user_ranges(st, args))
     call = _call(st, args, function)
     st.has_effects |= function.is_slow
+    st.calls_volatile |= function.volatility == "v"
     if st.resolver and name == call.type.name and len(args) == 1 and call.args[0].type == UNKNOWN:
         st.resolver.note_constant(getattr(args[0], "position", 0), call.type)  # `date('…')` is a cast
     return call
