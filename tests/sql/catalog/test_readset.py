@@ -7,6 +7,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+import txndb
 from tests.support.sql.harness import Database, run_async
 from txndb.sql.catalog.definitions import Definition, Reference, node
 from txndb.sql.catalog.descriptors import (
@@ -22,6 +23,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.readset import (
     SHARED_OBJECTS,
     LookupKey,
+    attributes_of,
     dependents_of,
     members_of,
     named,
@@ -58,6 +60,7 @@ def test_write_set_contains_every_lookup_key_of_a_changed_object() -> None:
     assert write_set(before, before.with_changes([RoleDesc(7, "ann")], [])) == {
         7,
         named("role", "ann"),
+        attributes_of(7),
         SHARED_OBJECTS,
     }
 
@@ -172,3 +175,11 @@ def test_reattaching_a_partition_with_a_new_bound_puts_its_parent_in_the_catalog
         assert before.table(DEFAULTDB_ID, "p").id in write_set(before, await database.catalog())
 
     run_async(run())
+
+
+def test_new_role_can_be_used_by_the_session_that_switched_to_it_while_creating_it():
+    with txndb.connect(":memory:", autocommit=True) as conn:
+        conn.execute("CREATE TABLE t (k int); GRANT SELECT ON t TO PUBLIC")
+        conn.execute("TABLE t")
+        conn.execute("CREATE ROLE ann; SET ROLE ann")
+        assert conn.execute("TABLE t").fetchall() == []

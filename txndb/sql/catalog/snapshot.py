@@ -788,8 +788,8 @@ def write_set(
         for found in (was, now):
             if found is not None:
                 keys.update(lookup_keys(found), (list_key(found),))
-        if was is not None and role_attributes(was) != role_attributes(now):
-            keys.add(attributes_of(was.id))
+        if role_attributes(was) != role_attributes(now):  # A session may act as a role that `before` lacks.
+            keys.update(attributes_of(found.id) for found in (was, now) if found is not None)
         if isinstance(was, TableDesc) and isinstance(now, TableDesc):
             for relative in affected_relatives(after, was, now):
                 keys.update(lookup_keys(relative))
