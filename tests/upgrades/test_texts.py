@@ -19,6 +19,9 @@ from txndb.sql.catalog.store import descriptor_key, is_descriptor_key
 from txndb.upgrades import texts
 from txndb.upgrades.service import Upgrades
 
+VIEW_AND_INDEX = """CREATE EXTENSION citext; CREATE TABLE t (k serial PRIMARY KEY, v citext CHECK (v <> ''));
+        CREATE UNIQUE INDEX ON t (length(v)) WHERE k > 0; CREATE VIEW v AS SELECT k FROM t WHERE v = 'ONE';
+        INSERT INTO t (v) VALUES ('one')"""
 SCHEMA = """
 CREATE SCHEMA s;
 CREATE TYPE s.mood AS ENUM ('sad', 'ok');
@@ -173,10 +176,7 @@ def test_function_with_an_invalid_setting_still_runs():
     ),
 )
 def test_power_loss_during_the_conversion_preserves_views_and_indexes(monkeypatch, delay_us):
-    script = """CREATE EXTENSION citext; CREATE TABLE t (k serial PRIMARY KEY, v citext CHECK (v <> ''));
-        CREATE UNIQUE INDEX ON t (length(v)) WHERE k > 0; CREATE VIEW v AS SELECT k FROM t WHERE v = 'ONE';
-        INSERT INTO t (v) VALUES ('one')"""
-    with monkeypatch.context() as patch, starting_as(4, script):
+    with monkeypatch.context() as patch, starting_as(4, VIEW_AND_INDEX):
         patch.setattr(Upgrades, "has_work", lambda self: False)
         world = LeaseWorld()
     begun, convert = [], texts.convert
@@ -195,3 +195,13 @@ def test_power_loss_during_the_conversion_preserves_views_and_indexes(monkeypatc
         assert not texts.are_left(world.node(number).sql.leases.cached(None).catalog)
     with pytest.raises(SqlError, match="duplicate key"):
         world.at(2, "INSERT INTO t (v) VALUES ('two')")
+
+
+def test_conversion_does_not_abort_the_first_transaction(monkeypatch):
+    with monkeypatch.context() as patch, starting_as(4, VIEW_AND_INDEX):
+        patch.setattr(Upgrades, "has_work", lambda self: False)
+        world = LeaseWorld()
+    session = world.connect(2)
+    world.execute(session, "BEGIN", "INSERT INTO t (v) VALUES ('three')")
+    world.wait(5)
+    assert world.execute(session, "COMMIT", "SELECT count(*) FROM t") == [(2,)]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from txndb.exceptions import ignoring_expected_errors
 from txndb.releases.versions import Since
 from txndb.resources.duties import Alarm
 from txndb.sql.catalog.snapshot import Catalog
@@ -36,6 +37,7 @@ class Upgrades:
         self._survey = Survey(services.virtual)
         self._findings = Findings([], [])
         self._troubles: dict[str, str] = {}
+        self._has_tried_texts = False
         self.alarm = Alarm()
         services.may_keep_old_results = self._may_keep_old_results
 
@@ -58,6 +60,11 @@ class Upgrades:
             self.alarm.ring_in(ROUND_US)
 
     async def before_session(self, info: SessionInfo) -> None:
+        # The conversion would otherwise abort the session's first transaction. A round repeats it after a failure.
+        if not self._has_tried_texts and self.has_work() and texts.are_left(self._newest):
+            with ignoring_expected_errors():
+                await change_catalog(self._services, "upgrade", _convert_texts)
+            self._has_tried_texts = True
         is_dump = info.application_name == "pg_dump"
         await self._oid_repair.before_session(self._newest, info.database_id, is_dump=is_dump)
         await self._cron_renewal.before_session(self._newest, info.database_id)
