@@ -197,11 +197,9 @@ def test_power_loss_during_the_conversion_preserves_views_and_indexes(monkeypatc
         world.at(2, "INSERT INTO t (v) VALUES ('two')")
 
 
-def test_conversion_does_not_abort_the_first_transaction(monkeypatch):
+def test_conversion_ends_before_the_first_transaction_that_it_could_abort(monkeypatch):
     with monkeypatch.context() as patch, starting_as(4, VIEW_AND_INDEX):
         patch.setattr(Upgrades, "has_work", lambda self: False)
         world = LeaseWorld()
-    session = world.connect(2)
-    world.execute(session, "BEGIN", "INSERT INTO t (v) VALUES ('three')")
-    world.wait(5)
-    assert world.execute(session, "COMMIT", "SELECT count(*) FROM t") == [(2,)]
+    assert world.at(2, "TABLE v") == [(1,)]
+    assert not texts.are_left(world.node(2).sql.leases.cached(None).catalog)
