@@ -203,3 +203,18 @@ def test_conversion_ends_before_the_first_transaction_that_it_could_abort(monkey
         world = LeaseWorld()
     assert world.at(2, "TABLE v") == [(1,)]
     assert not texts.are_left(world.node(2).sql.leases.cached(None).catalog)
+
+
+def test_login_does_not_wait_for_a_conversion_that_is_held_up(monkeypatch):
+    with monkeypatch.context() as patch, starting_as(4, VIEW_AND_INDEX):
+        patch.setattr(Upgrades, "has_work", lambda self: False)
+        world = LeaseWorld()
+        holder = world.connect(3)
+        world.execute(holder, "BEGIN", "LOCK TABLE t")
+    began_us = world.loop.now_us
+    session = world.connect(2)
+    assert world.loop.now_us - began_us < 3_000_000
+    world.execute(holder, "COMMIT")
+    world.wait(30)
+    assert world.execute(session, "SELECT k FROM v") == [(1,)]
+    assert not texts.are_left(world.node(2).sql.leases.cached(None).catalog)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from txndb.exceptions import ignoring_expected_errors
@@ -22,6 +24,7 @@ from txndb.upgrades.unquoted_paths import with_quoted_paths
 
 ROUND_US: Final = 3_000_000
 """The pause between two surveys while the catalog changes, or corrections wait for the cluster version."""
+_LOGIN_WAIT_S: Final = 2
 _NAMED_MAX: Final = 8
 
 
@@ -37,7 +40,7 @@ class Upgrades:
         self._survey = Survey(services.virtual)
         self._findings = Findings([], [])
         self._troubles: dict[str, str] = {}
-        self._has_tried_texts = False
+        self._head_start: asyncio.Task[None] | None = None
         self.alarm = Alarm()
         services.may_keep_old_results = self._may_keep_old_results
 
@@ -60,14 +63,24 @@ class Upgrades:
             self.alarm.ring_in(ROUND_US)
 
     async def before_session(self, info: SessionInfo) -> None:
-        # The conversion would otherwise abort the session's first transaction. A round repeats it after a failure.
-        if not self._has_tried_texts and self.has_work() and texts.are_left(self._newest):
-            with ignoring_expected_errors():
-                await change_catalog(self._services, "upgrade", _convert_texts)
-            self._has_tried_texts = True
+        if self._head_start is None and self.has_work() and texts.are_left(self._newest):
+            self._head_start = self._services.host.spawn(
+                self._convert_ahead(), "head start of the conversion"
+            )
+        if self._head_start is not None:
+            await asyncio.shield(self._head_start)
         is_dump = info.application_name == "pg_dump"
         await self._oid_repair.before_session(self._newest, info.database_id, is_dump=is_dump)
         await self._cron_renewal.before_session(self._newest, info.database_id)
+
+    async def _convert_ahead(self) -> None:
+        """Convert the texts before the first logins end, so that this DDL does not abort their transactions.
+
+        A long transaction or the lease of a dead node can hold it up. The logins then go on, and a round repeats it.
+        """
+        with ignoring_expected_errors(), suppress(TimeoutError):
+            async with asyncio.timeout(_LOGIN_WAIT_S):
+                await change_catalog(self._services, "upgrade", _convert_texts)
 
     def has_work(self) -> bool:
         return self._has_news() or any(self._findings) or texts.are_left(self._newest)
