@@ -38,12 +38,12 @@ EXAMPLE_LOCALS = {
 The test needs them to compile the patterns that are built at run time.
 """
 EXEMPT = {
-    "sql.types.lazy_regexes.LazyPattern": "It compiles single characters of a user's pattern, and timed lookarounds.",
-    "server.disk.bucket_clients._check_variables": "It reads only the node's environment.",
+    "sql.types.text.lazy_regexes.LazyPattern": "It compiles a user's single characters, and timed lookarounds.",
+    "server.backup_locations.bucket_clients._check_variables": "It reads only environment variables.",
     "sim.recording._DRAWN_FROM_STATE": "It reads only the simulator's events.",
     "sim.recording._Observer": "It reads only the simulator's events.",
     "sql.types.datetime.interval._ISO_PART": "The length of the text is limited first.",
-    "sql.types.regexes._compiled": "The client writes the pattern, and each match has a timeout.",
+    "sql.types.text.regexes._compiled": "The client writes the pattern, and each match has a timeout.",
     "sql.types.search.words._tokens": "The search has a timeout, after which the statement fails.",
     "text.deferred_pattern.DeferredPattern": "Each of its patterns is checked where it is written.",
 }

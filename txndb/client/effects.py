@@ -23,7 +23,7 @@ _NEVER_WRITES: Final = DeferredPattern(
     r"(?:show|set|reset|discard|listen|unlisten|prepare|deallocate|fetch|move|close|savepoint|release|rollback|abort"
     r"|begin|start|commit|end)\b"
 )
-_COPY_OUT: Final = DeferredPattern(r"(?s)copy\s*+(?:\((?P<query>.*)\)|[^(].*?)\s*\bto\s+stdout\b")
+_COPY_OUT: Final = DeferredPattern(r"(?s)copy\s*+(?:\((?P<query>.*)\)\s*+|[^(].*?)\bto\s++stdout\b")
 _WRITE_IN_QUERY: Final = DeferredPattern(
     r"\b(?:insert|(?<!for )(?<!key )update|delete|merge|into|create|execute)\b"
 )

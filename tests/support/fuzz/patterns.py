@@ -49,7 +49,7 @@ def all_uses(example_locals: dict[str, Any]) -> Iterator[Use]:
             methods = [call.func.attr]
             if methods == ["compile"]:
                 is_exported = name.isupper() and not name.startswith("_")
-                methods = re.findall(rf"{name}\.({_METHODS})\b", everything if is_exported else source)
+                methods = re.findall(rf"\b{name}\.({_METHODS})\b", everything if is_exported else source)
             # Every other method searches the whole text. A pattern whose use is unknown is assumed to do so.
             methods = [method if method.endswith(("match", "search")) else "findall" for method in methods]
             for method in dict.fromkeys(methods or ["findall"]):
