@@ -18,6 +18,7 @@ import txndb
 from tests.support.breadth import only_in_gate
 from tests.support.client.exploring import COUNTER, every_increment_counts, failure_of, increment
 from tests.support.client.planted_bugs import BUGS, explore
+from txndb.testing.clients import is_application
 from txndb.testing.errors import UnrepeatableWarning, UsageError
 from txndb.testing.explore.plans import NODE_FAULTS
 from txndb.testing.explore.shortening import shorten
@@ -77,6 +78,12 @@ def test_report_of_an_async_engine_has_source_lines_and_repeats_from_its_seed(wo
     assert re.search(r"ms \| client 1 +\| client 2\n", report)
     assert report.count("UPDATE counter SET n = 1") == report.count("→ (0)") == 2
     assert re.search(r"test_explore.py:\d+: n = await conn.scalar", report)
+
+
+def test_libraries_outside_the_environment_are_not_taken_for_the_application():
+    assert not is_application("/home/me/.local/lib/python3.11/site-packages/sqlalchemy/engine/default.py")
+    assert not is_application("/usr/lib/python3/dist-packages/psycopg/waiting.py")
+    assert is_application("/home/me/shop/views.py")
 
 
 def test_invariant_that_counts_on_all_operations_keeps_them(world):

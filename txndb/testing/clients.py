@@ -13,7 +13,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from contextvars import Context, ContextVar, copy_context
 from functools import partial
-from os.path import dirname, join
+from os.path import dirname, join, sep
 from random import Random
 from types import AsyncGeneratorType, FrameType
 from typing import Any, Final, NamedTuple, TypeVar
@@ -29,11 +29,7 @@ StartThread = Callable[[Callable[[], None]], None]
 _DELAYS_S: Final = (0, 0.003, 0.01, 0.04, 0.2)
 _DELAY_WEIGHTS: Final = (10, 6, 6, 6, 1)
 """A simulated commit takes about 10 ms, so the longer delays let whole transactions pass between two statements."""
-_LIBRARIES: Final = (
-    "<",
-    join(dirname(dirname(__file__)), ""),
-    *(join(sysconfig.get_path(name), "") for name in ("stdlib", "purelib", "platlib")),
-)
+_LIBRARIES: Final = ("<", join(dirname(dirname(__file__)), ""), join(sysconfig.get_path("stdlib"), ""))
 
 
 class SourceLine(NamedTuple):
@@ -43,7 +39,7 @@ class SourceLine(NamedTuple):
 
 def is_application(path: str) -> bool:
     """Return whether a source file is the application's, and not part of txndb or of another library."""
-    return not path.startswith(_LIBRARIES)
+    return not path.startswith(_LIBRARIES) and {"site-packages", "dist-packages"}.isdisjoint(path.split(sep))
 
 
 def is_async(function: object) -> bool:
