@@ -13,7 +13,7 @@ from click.testing import CliRunner
 import txndb
 from bench.support.clusters import read_metrics
 from tests.support.breadth import only_in_gate
-from tests.support.releases import LAST_RELEASE, extract
+from tests.support.releases import RELEASES, extract
 from tests.support.waiting import wait_until
 from txndb.exceptions import StoreError
 from txndb.host import wheels
@@ -143,9 +143,9 @@ def test_sqlite_directory_that_has_lost_its_record_gets_it_back(tmp_path):
 
 @pytest.mark.old_releases
 @pytest.mark.process
-@pytest.mark.breadth(reason="The last release does not change, and the gate checks the directory's marker.")
-def test_last_release_refuses_a_sqlite_directory_and_changes_nothing(tmp_path):
-    extract(LAST_RELEASE, tmp_path, "txndb")
+@pytest.mark.breadth(reason="That release does not change, and the gate checks the directory's marker.")
+def test_release_without_sqlite_refuses_a_sqlite_directory_and_changes_nothing(tmp_path):
+    extract(RELEASES[21], tmp_path, "txndb")
     DataDir.open(tmp_path / "data", "sqlite").close()
     before = contents(tmp_path / "data")
     node = LocalNode(1, tmp_path, [], environment={"PYTHONPATH": str(tmp_path), "PYTHONSAFEPATH": "1"})
