@@ -81,9 +81,9 @@ def test_report_of_an_async_engine_has_source_lines_and_repeats_from_its_seed(wo
 
 
 def test_libraries_outside_the_environment_are_not_taken_for_the_application():
-    assert not is_application("/home/me/.local/lib/python3.11/site-packages/sqlalchemy/engine/default.py")
+    assert not is_application("/opt/shared/lib/python3.11/site-packages/sqlalchemy/engine/default.py")
     assert not is_application("/usr/lib/python3/dist-packages/psycopg/waiting.py")
-    assert is_application("/home/me/shop/views.py")
+    assert is_application("/srv/shop/views.py")
 
 
 def test_invariant_that_counts_on_all_operations_keeps_them(world):
