@@ -44,6 +44,14 @@ class RelationState:
         """Return whether this statement has already written a row with the same primary key as `row`."""
         return not self.relation.is_view and self._written.is_own(self.relation.codec.key_of(row))
 
+    async def was_changed_by_routine(self, row: Row, x: ExecContext) -> bool:
+        """Return whether a trigger or function of this statement has inserted or changed a stored row."""
+        codec = self.relation.codec
+        if codec.table.id not in self._written.tables:
+            return False
+        written = txn_of(x).buffered([codec.key_of(row)])
+        return bool(written) and await x.view.get(list(written)) != list(written.values())
+
     async def insert(self, row: Row, x: ExecContext) -> None:
         self.triggers["INSERT"].early_after(None, row)
         if not self.relation.is_view:
@@ -182,9 +190,8 @@ class ModifyState:
             self._finish_row("INSERT", None, relation.to_root(new) + joined)
         elif conflict.assigned:
             read = relation.to_root(existing)
-            if (
-                resolved := conflict.resolve(read, relation.to_root(new), state.is_own(existing), x)
-            ) is not None:
+            is_affected = state.is_own(existing) or await state.was_changed_by_routine(existing, x)
+            if (resolved := conflict.resolve(read, relation.to_root(new), is_affected, x)) is not None:
                 await self._update(state, existing, (*read, True), resolved)
 
     async def _update(self, state: RelationState, old: Row, read: Row, values: Row) -> None:
