@@ -81,7 +81,8 @@ jsonb: (<jsonb> -> <key>::text); (<jsonb> -> <small>); (<jsonb> #> <path>); (<js
 jsonb: jsonb_build_object('a', <num>, 's', <text>); jsonb_strip_nulls(<jsonb>); (<jsonb>)['a']
 jsonb: jsonb_path_query_first(<jsonb>, <jsonpath>, '{{}}', true)
 inet: network(<inet>); broadcast(<inet>); (~ <inet>); set_masklen(<inet>, 8)
-mac: trunc(<mac>); (~ <mac>)
+mac: trunc(<mac>::macaddr); (~ <mac>::macaddr)
+text: trunc(<mac>)::text; (~ <mac>)::text
 bit: (<bit> || <bit>); (~ <bit>); (<bit> << <small>); <bit>::bit(3); <small>::bit(4)
 pair: ROW(<num>, <citext>)::pair
 range: (<range> * <range>); range_merge(<range>, <range>); range_merge(<multirange>)

@@ -63,6 +63,7 @@ BY_POSTGRES: Final = {
 BY_TXNDB: Final = {
     "txndb has a deferred check pending after an assignment that changed nothing": r"\w+ 55006 .* pending trigger",
     "txndb refuses it": r"\w+ 0A000 ",
+    "PostgreSQL does not validate a composite key with a NULL field": r"ALTER 23503 .*\)=\(.*\((,|[^()]*,\))",
     **_DEFERRABLE_ARBITER,
 }
 _DOMAINS: Final = re.compile(r"\b(positive|amount|word)\b")
@@ -76,6 +77,13 @@ _UNMOVED: Final = """
 _PRIMARY_KEYS: Final = """
     SELECT indrelid::regclass, relname FROM pg_index JOIN pg_class c ON c.oid = indexrelid
     WHERE relnamespace = 'drawn'::regnamespace AND relkind = 'i' AND indisprimary"""
+_DATA_EXCEPTION: Final = r"(?:22|0A000 cannot convert)"
+# With these support functions, PostgreSQL's planner makes a constant range contain NULL, or not, instead of giving NULL.
+_KEEP_RANGE_TESTS_STRICT: Final = """
+    UPDATE pg_proc SET prosupport = 0 WHERE proname IN ('range_contains_elem', 'elem_contained_by_range')"""
+_STORED_EXPRESSIONS: Final = """
+    SELECT pg_get_indexdef(indexrelid) FROM pg_index WHERE indrelid = '{table}'::regclass
+    UNION ALL SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = '{table}'::regclass"""
 _VIOLATION_IN_ACTION: Final = re.compile(r'23.* CONTEXT: .*"UPDATE (ONLY )?"drawn"')
 EXTENSIONS: Final = ("citext", "pg_trgm", "btree_gin", "btree_gist")
 RELOAD: Final = Statement(sql("-- pg_dump and psql dump and restore the schema"), only_on=TXNDB)
@@ -237,6 +245,7 @@ class Servers:
     def __init__(self, postgres_url: str, txndb_url: str) -> None:
         self._urls = (postgres_url, txndb_url)
         self.postgres, self.txndb = map(Session, self._urls)
+        self.postgres.query(_KEEP_RANGE_TESTS_STRICT)
         self.sharded = False
         """Whether to convert each new index on txndb to a hash-sharded index, right after the DDL that creates it."""
         self.colocated = False
@@ -282,9 +291,8 @@ class Servers:
             if reason := exclusion(BY_POSTGRES, text, expected) or self._recheck_of_invalid_key(expected):
                 return Verdict(EXCLUDED, expected, self.txndb.send("ROLLBACK"), reason)
             return compare(statement, expected, self.txndb.send(text))
-        planned = self.postgres.attempt(f"EXPLAIN {text}", params) if statement.lazy else Reply()
-        if planned.error.startswith(("22", "23")) or planned.message.startswith("cannot convert"):
-            return Verdict(EXCLUDED, planned, Reply(), FAILING_CONSTANT)
+        if statement.lazy and self._fails_when_planned(text, params):
+            return Verdict(EXCLUDED, Reply(), Reply(), FAILING_CONSTANT)
         # PostgreSQL goes first, and commits only when it is known that txndb has not refused the statement.
         keep, undo = self.postgres.begin()
         expected, actual = self._send_to_postgres(statement, keep), Reply()
@@ -294,7 +302,7 @@ class Servers:
         reason = exclusion(BY_POSTGRES, text, expected)
         if expected.error == "42P17" and any(map(_is_stable_only_in_postgres, statement.node.descendants())):
             reason = STABLE_IN_POSTGRES
-        if child := re.match(r'22.* CONTEXT: .*"UPDATE (?:ONLY )?(\S+) SET', str(expected)):
+        if child := re.match(rf'{_DATA_EXCEPTION}.* CONTEXT: .*"UPDATE (?:ONLY )?(\S+) SET', str(expected)):
             self.postgres.query(undo)
             self.postgres.begin()
             reason = FAILING_CONSTANT if self._fails_without_rows_in(child[1], text, params) else ""
@@ -314,7 +322,14 @@ class Servers:
         if self.colocated and text.startswith(("CREATE", "ALTER")):
             self._move_new_tables()
         self.postgres.query(undo if reason or expected.error else keep)
+        if expected.error and actual.tag == "SELECT 0" and self._fails_when_planned(text, params):
+            reason = FAILING_CONSTANT
         return Verdict(EXCLUDED, expected, actual, reason) if reason else compare(statement, expected, actual)
+
+    def _fails_when_planned(self, text: str, params: tuple[str | None, ...]) -> bool:
+        """Return whether a constant of the statement makes PostgreSQL fail before it reads a row."""
+        planned = self.postgres.attempt(f"EXPLAIN {text}", params)
+        return bool(re.match(f"{_DATA_EXCEPTION}|23", str(planned)))
 
     def _send_to_postgres(self, statement: Statement, keep: str) -> Reply:
         """Run a statement, and its deferred checks too if the command `keep` would commit it."""
@@ -377,6 +392,13 @@ class Servers:
         text = statement.written()[0]
         if expected.error == "2BP01" and re.match(r"ALTER TABLE .* ALTER COLUMN \S+ TYPE ", text):
             return "PostgreSQL drops an index to change the type of a column"
+        if expected.error.startswith("42") and (
+            retyped := re.match(r"ALTER TABLE (\S+) .*ALTER COLUMN (\S+) TYPE ", text)
+        ):
+            self.postgres.query(undo)
+            self.postgres.begin()
+            if self._has_cast_only_on_txndb(*retyped.groups()):
+                return "PostgreSQL forgets a stored cast of a column to its own type"
         if indexed := re.match(r'55006 cannot CREATE INDEX "(\w+)"', str(expected)):
             self.postgres.query(undo)
             self.postgres.begin()
@@ -396,6 +418,15 @@ class Servers:
             return self._recheck_of_invalid_key(expected)
         return ""
 
+    def _has_cast_only_on_txndb(self, table: str, column: str) -> bool:
+        """Return whether the table's indexes and checks cast a column on txndb, but not on PostgreSQL."""
+        query = _STORED_EXPRESSIONS.format(table=table)
+        theirs, ours = (
+            str(session.attempt(query, ()).rows).count(f"({column})::")
+            for session in (self.postgres, self.txndb)
+        )
+        return ours > theirs
+
     def _recheck_of_invalid_key(self, expected: Reply) -> str:
         """Return a reason for exclusion if an error of PostgreSQL, which has been undone, is about a NOT VALID key."""
         key = re.match(r'23503 insert or .*? constraint "(\w+)"', str(expected))
@@ -414,7 +445,7 @@ class Servers:
         """
         self.postgres.query(f"SET session_replication_role = replica; DELETE FROM {table}")
         self.postgres.query("RESET session_replication_role")
-        return self.postgres.send(text, params).error.startswith("22")
+        return bool(re.match(_DATA_EXCEPTION, str(self.postgres.send(text, params))))
 
 
 @contextmanager
