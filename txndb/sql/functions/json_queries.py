@@ -16,6 +16,7 @@ from txndb.sql.large_values import PART_BYTES, Progress, estimated_bytes, paced
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, INT4, JSON, JSONB, SqlType, lookup_type
 from txndb.sql.types.json import path, pathtimes
+from txndb.sql.types.json.pathcode import is_data_error
 from txndb.sql.types.json.pathtimes import PathDateTime
 from txndb.sql.types.json.text import dump, load
 from txndb.sql.types.textio import format_text, parse_text
@@ -39,10 +40,6 @@ class Passing(msgspec.Struct, frozen=True):
                 value = load(value) if type_.oid == JSONB.oid else pathtimes.of_value(type_.name, value, ctx)
             variables.setdefault(name, value)
         return variables
-
-
-def _plain(item: Any) -> Any:
-    return str(item) if type(item) is PathDateTime else item
 
 
 class QueryFunction(msgspec.Struct, frozen=True, kw_only=True):
@@ -78,7 +75,7 @@ class QueryFunction(msgspec.Struct, frozen=True, kw_only=True):
                     ctx, items
                 )
         except SqlError as error:
-            if self.raises_on_error or not path.is_data_error(error):
+            if self.raises_on_error or not is_data_error(error):
                 raise
             return FAILED, None
         if self.raises_on_empty:
@@ -95,7 +92,7 @@ class QueryFunction(msgspec.Struct, frozen=True, kw_only=True):
         if item is None:
             return None
         if self.result.oid in (JSON.oid, JSONB.oid):
-            return dump(_plain(item))
+            return dump(path.as_json(item))
         if self.keeps_json_text and type(item) in (PathDateTime, bool):
             text = dump(item) if type(item) is bool else str(item)
         elif type(item) is PathDateTime:
@@ -109,14 +106,14 @@ class QueryFunction(msgspec.Struct, frozen=True, kw_only=True):
 
     def _document(self, ctx: EvalContext, items: list[Any]) -> Datum:
         if self.wrapper == "WITH UNCONDITIONAL" or (self.wrapper == "WITH CONDITIONAL" and len(items) > 1):
-            return self.convert(ctx, [_plain(item) for item in paced(items)])
+            return self.convert(ctx, [path.as_json(item) for item in paced(items)])
         if len(items) > 1:
             raise sql_error(
                 SqlState.MORE_THAN_ONE_SQL_JSON_ITEM,
                 "JSON path expression in JSON_QUERY must return single item when no wrapper is requested",
                 hint="Use the WITH WRAPPER clause to wrap SQL/JSON items into an array.",
             )
-        return self.convert(ctx, _plain(items[0]))
+        return self.convert(ctx, path.as_json(items[0]))
 
     def convert(self, ctx: EvalContext, item: Any) -> Datum:
         """Convert a JSON item to the result type, as JSON_QUERY and JSON_EXISTS do."""
@@ -168,10 +165,10 @@ class TableLevel(msgspec.Struct, frozen=True):
         try:
             items = path.items_of(root, self.path, variables, ctx, reads_zone_names=self.reads_zone_names)
         except SqlError as error:
-            if self.raises_on_error or not path.is_data_error(error):
+            if self.raises_on_error or not is_data_error(error):
                 raise
             return
-        for number, item in enumerate(map(_plain, paced(items)), 1):
+        for number, item in enumerate(map(path.as_json, paced(items)), 1):
             cells: list[Datum] = []
             for column in self.columns:
                 cells += (

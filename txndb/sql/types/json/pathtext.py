@@ -120,7 +120,7 @@ class _Parser:
 
         A path such as `@.active` is not a predicate, even if it leads to a boolean.
         """
-        if _bare(node)[0] not in _PREDICATES:
+        if without_parentheses(node)[0] not in _PREDICATES:
             self.fail()
         return node
 
@@ -159,7 +159,7 @@ class _Parser:
         if self.mark == "is" and left[0] in ("parens", "compare", "and", "or", "not"):
             self.at += 1
             self.need("unknown")
-            return "unknown", left
+            return "unknown", self.predicate(left)
         return left
 
     def string(self) -> str:
@@ -186,7 +186,7 @@ class _Parser:
         if self.mark in ("+", "-"):
             self.at += 1
             sign = self.tokens[self.at - 1][1]
-            inner = _bare(self.signed())
+            inner = without_parentheses(self.signed())
             if _is_number(inner):
                 return "value", decimals.negate(inner[1]) if sign == "-" else inner[1]
             return "sign", sign, inner
@@ -307,7 +307,7 @@ class _Parser:
                 return "subscripts", tuple(ranges)
 
 
-def _bare(node: Node) -> Node:
+def without_parentheses(node: Node) -> Node:
     while node[0] == "parens":
         node = node[1]
     return node
@@ -433,7 +433,11 @@ def _text(node: Node, outer: int) -> str:
             return _infix("starts with", 4, left, right, outer)
         case ("path", start, steps):
             head = _text(start, 7)
-            if _is_number(_bare(start)) or _bare(start)[0] in ("not", "exists", "unknown"):
+            if _is_number(without_parentheses(start)) or without_parentheses(start)[0] in (
+                "not",
+                "exists",
+                "unknown",
+            ):
                 head = f"({head})"
             return head + "".join(map(_step_text, steps))
     return str(node[0])
