@@ -28,7 +28,6 @@ from txndb.sim.machine.loop import VirtualLoop
 from txndb.sim.overload import overloaded
 from txndb.sim.slowleases import SLOW_LEASES
 from txndb.sim.suspicion import SUSPICIOUS
-from txndb.sql.copy import input_queue
 from txndb.sql.ddl.index_data import backfill, garbage
 from txndb.sql.executor.constraints import child_search, foreign_keys, pending_checks
 from txndb.sql.executor.modify import modify_table
@@ -87,8 +86,6 @@ PIECES: Final = (
     Variant(receiving, "GATHERED_BYTES_MAX", 0),
     Variant(version_files, "FILE_BYTES_MIN", 400),
     Variant(sending, "RESUMED_CHUNKS_MIN", 1),
-    Variant(input_queue, "WORKERS_FROM_BYTES", 0),
-    Variant(input_queue, "TASK_BYTES", 1_000),
     Variant(sorted_run, "BLOCK_WRITES_MAX", 2),
     Variant(sorted_run, "PAGE_BLOCKS_MAX", 2),
     Variant(stages, "REPLIES_BYTES", 0),

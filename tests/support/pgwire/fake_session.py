@@ -46,7 +46,6 @@ class Portal(msgspec.Struct):
 class CopyIn:
     column_count = 1
     binary = False
-    holds_input = False
     then: Callable[[], Awaitable[None]] | None = None
 
     def __init__(self, session: FakeSession, table: str) -> None:

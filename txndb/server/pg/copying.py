@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterable
-from contextlib import suppress
 from typing import Final
 
 from txndb.exceptions import (
@@ -20,7 +19,6 @@ from txndb.server.pg.stream import OUT_BYTES_FLUSH, GoneError, PgStream
 from txndb.sql.session.api import CopyIn, CopyOut
 
 COPY_CHUNK_BYTES: Final = 64 * 1024
-PAUSE_S: Final = 0.1
 
 
 async def exchange_copy(stream: PgStream, copy: CopyIn | CopyOut) -> None:
@@ -51,8 +49,6 @@ async def _copy_in(stream: PgStream, copy: CopyIn) -> str:
     Flush and Sync are ignored during COPY (PostgreSQL documentation, 55.2.6).
     """
     while True:
-        if copy.holds_input and not await _has_more_data_soon(stream):
-            await copy.catch_up()  # The client may be waiting for an error.
         try:
             message = await stream.next_within(copy.bound())
         except GoneError:
@@ -81,15 +77,6 @@ async def _copy_in(stream: PgStream, copy: CopyIn) -> str:
                 if type(message) is Malformed
                 else ProtocolError("unexpected message during COPY from stdin")
             )
-
-
-async def _has_more_data_soon(stream: PgStream) -> bool:
-    """Return whether the client goes on with its COPY without a pause, instead of failing it."""
-    if not stream.queue:
-        with suppress(TimeoutError, GoneError):
-            async with asyncio.timeout(PAUSE_S):
-                await stream.wait()
-    return stream.gone or (bool(stream.queue) and not isinstance(stream.queue[0], frontend.CopyFail))
 
 
 def _coalesce_copy_data(stream: PgStream, data: bytes) -> bytes:

@@ -12,15 +12,13 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from itertools import takewhile
-from typing import Annotated, Any, Final, NamedTuple
+from typing import Annotated, Final
 
 import msgspec
 
-from txndb.exceptions import ignoring_expected_errors
 from txndb.primitives.datum import Datum
 from txndb.sql import types
-from txndb.sql.copy.fields import Column, field_splitter
-from txndb.sql.copy.layout import Layout
+from txndb.sql.copy.fields import Column
 from txndb.sql.types.core import BPCHAR, NUMERIC, TEXT_OIDS, VARCHAR
 from txndb.sql.types.datetime.calendar import EPOCH_ORDINAL
 from txndb.sql.types.json import text as jsontext
@@ -30,16 +28,6 @@ from txndb.sql.types.typmods import character_length
 
 ColumnParser = Callable[[Column, types.EvalContext], Sequence[Datum]]
 BulkParser = Callable[[list[str]], list[Datum] | None]
-
-
-class PreparedColumn(NamedTuple):
-    """The fields of a column, or already their values."""
-
-    items: Sequence[Any]
-    is_converted: bool = False
-
-    def part(self, first: int, end: int) -> PreparedColumn:
-        return PreparedColumn(self.items[first:end], self.is_converted)
 
 
 def column_parser(column_type: types.SqlType, parse: Parser) -> ColumnParser:
@@ -67,27 +55,8 @@ def _converted(bulk: BulkParser, column: Column) -> list[Datum] | None:
     return [None if field is None else next(given) for field in column]
 
 
-def prepare_columns(
-    layout: Layout, column_types: list[tuple[int, int]], records: list[str]
-) -> list[PreparedColumn] | None:
-    """Split records into columns, and convert those that a bulk parser accepts. Return None if a record is malformed.
-
-    This is a task for the pool. `column_types` has the OID and the modifier of each column. It leaves NUMERIC to the
-    node, for which receiving a Decimal would cost as much as parsing it.
-    """
-    with ignoring_expected_errors():
-        columns = field_splitter(layout).columns(records, len(column_types)) if records else None
-        if columns is not None:
-            prepared = []
-            for (oid, typmod), column in zip(column_types, columns, strict=True):
-                values = _converted(_BULK[oid], column) if oid in _BULK and typmod < 0 else None
-                prepared.append(PreparedColumn(values or column, is_converted=bool(values)))
-            return prepared
-    return None
-
-
 def _documents(texts: list[str]) -> list[Datum] | None:
-    """Parse small JSONB values in bulk. Larger ones must count towards the memory budget, which a worker lacks."""
+    """Parse small JSONB values in bulk. Larger ones must count towards the memory budget."""
     values: list[Datum] = list(takewhile(bool, map(jsontext.canonical_if_small, texts)))
     return values if len(values) == len(texts) else None
 

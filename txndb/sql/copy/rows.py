@@ -7,8 +7,7 @@ So does an empty line of CSV, which is skipped unless the COPY has only one colu
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import partial
+from collections.abc import Iterator, Sequence
 from itertools import accumulate
 from typing import Final, NamedTuple
 
@@ -17,7 +16,7 @@ from msgspec.structs import replace
 from txndb.exceptions import SqlError, TxndbError, ignoring_expected_errors, sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.sql import types
-from txndb.sql.copy.columns import PreparedColumn, column_parser, prepare_columns
+from txndb.sql.copy.columns import column_parser
 from txndb.sql.copy.fields import Field, FieldSplitter, field_splitter
 from txndb.sql.copy.layout import Layout
 from txndb.sql.copy.opening import Doubt, Opening, OpeningReader, examined_records
@@ -34,19 +33,6 @@ class BadRow(NamedTuple):
 
     column: str
     field: Field
-
-
-class Piece(NamedTuple):
-    """The records that a chunk of input has completed."""
-
-    size_bytes: int
-    is_last: bool
-    records: list[str]
-    empty_lines: Mapping[int, int]
-    """The number of skipped lines before the record with each index. The last index may be that of a later record."""
-    opening: Opening | None = None
-    error: SqlError | None = None
-    """It follows the records."""
 
 
 class RowBuffer:
@@ -143,16 +129,14 @@ class RowReader:
         """Gives None for the fields that are the DEFAULT string. Each row then ends with a flag for each field."""
         if layout.default is not None:
             self._default_finder = field_splitter(replace(layout, null=layout.default))
-        self._column_types = [(one.oid, one.typmod) for one in column_types]
-        self.column_count = len(columns)
-        self.reads_columns = bool(columns) and self._default_finder is None
+        self._reads_columns = bool(columns) and self._default_finder is None
         """Whether records without errors are converted a column at a time."""
 
     def doubts(self) -> Iterator[Doubt]:
         """Yield the ways in which the data, which has ended, may have been misread."""
         if self._doubt is not None:
             yield self._doubt
-        if self._splitter.ended and self._layout.csv and self.column_count == 1:
+        if self._splitter.ended and self._layout.csv and len(self._names) == 1:
             yield Doubt(
                 r"the last line, \., was taken for the end-of-copy marker", "If it is a value, quote it."
             )
@@ -162,52 +146,35 @@ class RowReader:
 
         If the data is malformed, the rows before the bad one are appended first, and then the error is raised.
         """
-        self.take(self.split(data, last=last), batch)
-
-    def split(self, data: bytes, *, last: bool) -> Piece:
-        """Do the first half of `feed`. It may run ahead of `take`, until a piece has an error."""
         decoder = self._decoder
         splitter = self._splitter
         text = decoder.feed(data, last=last)
         broken = decoder.error is not None
         records = splitter.feed(text, last=last and not broken, broken=broken)
         error = splitter.error or decoder.error
-        opening = None
+        if splitter.line_end == "\r":
+            batch.line_break = "\r"
         if self._first_records is not None:
             records = self._first_records + records
             _, has_enough = examined_records(records)
             if not (has_enough or last or splitter.ended or error is not None):
                 self._first_records = records
-                return Piece(len(data), last, [], {})
+                return
             self._first_records = None
             if records or error is None:
                 opening = OpeningReader(self._layout, self._names).read(records)
+                self._take_opening(opening, batch)
                 if opening.header is not None:
                     del records[: opening.header_at + 1]
-        empty_lines: Mapping[int, int] = {}
         if self._skips_empty_lines and not all(records):
-            empty_at = (at for at, record in enumerate(records) if not record)
-            empty_lines = Counter(at - earlier_count for earlier_count, at in enumerate(empty_at))
+            empty_at = (at for at, record in enumerate(records, len(batch.records)) if not record)
+            batch.empty_lines.update(at - earlier_count for earlier_count, at in enumerate(empty_at))
             records = list(filter(None, records))
-        return Piece(len(data), last, records, empty_lines, opening, error)
-
-    def preparation_of(self, records: list[str]) -> Callable[[], list[PreparedColumn] | None]:
-        """Return a task for the pool, which does the part of `take` that depends on no session."""
-        return partial(prepare_columns, self._layout, self._column_types, records)
-
-    def take(self, piece: Piece, batch: RowBuffer, prepared: list[PreparedColumn] | None = None) -> None:
-        """Do the second half of `feed`. `prepared` is the result of `preparation_of` the piece's records."""
-        if self._splitter.line_end == "\r":
-            batch.line_break = "\r"
-        if piece.opening is not None:
-            self._take_opening(piece.opening, batch)
-        for at, count in piece.empty_lines.items():
-            batch.empty_lines[len(batch.records) + at] += count
-        if piece.records:
-            self._take_records(piece.records, batch, prepared)
-        if piece.error is not None:
-            piece.error.context = batch.context_of_next(self._splitter.unfinished())
-            raise piece.error
+        if records:
+            self._take_records(records, batch)
+        if error is not None:
+            error.context = batch.context_of_next(splitter.unfinished())
+            raise error
 
     def _take_opening(self, opening: Opening, batch: RowBuffer) -> None:
         self._doubt = opening.doubt
@@ -249,18 +216,12 @@ class RowReader:
                 message = f'column name mismatch in header line field {number}: got {got}, expected "{name}"'
                 raise sql_error(SqlState.BAD_COPY_FILE_FORMAT, message)
 
-    def _take_records(
-        self, records: list[str], batch: RowBuffer, prepared: list[PreparedColumn] | None
-    ) -> None:
+    def _take_records(self, records: list[str], batch: RowBuffer) -> None:
         with ignoring_expected_errors():  # the loop below raises it again, with its line
-            if prepared is None and self.reads_columns:
-                columns = self._fields.columns(records, len(self._names))
-                prepared = None if columns is None else list(map(PreparedColumn, columns))
-            if prepared is not None:
-                values = [
-                    column.items if column.is_converted else parse(column.items, self._env)
-                    for parse, column in zip(self._column_parsers, prepared, strict=True)
-                ]
+            columns = self._fields.columns(records, len(self._names)) if self._reads_columns else None
+            if columns is not None:
+                pairs = zip(self._column_parsers, columns, strict=True)
+                values = [parse(column, self._env) for parse, column in pairs]
                 batch.rows += zip(*values, strict=True)
                 batch.records += records
                 return

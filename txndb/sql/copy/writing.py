@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from txndb.primitives.datum import Datum
 from txndb.sql.copy.layout import Layout
+from txndb.sql.executor.codegen import Row
 from txndb.sql.types.encodings import encode
 from txndb.sql.types.representations import format_identity
 
@@ -20,8 +21,8 @@ ColumnWriter = Callable[[list[str]], list[str]]
 _LETTERS: Final = {"\b": "\\b", "\f": "\\f", "\n": "\\n", "\r": "\\r", "\t": "\\t", "\v": "\\v"}
 
 
-def column_writer(layout: Layout, formatters: Sequence[Formatter]) -> Callable[[list[Column]], list[bytes]]:
-    """Return a function that turns the columns of some rows into a line of COPY output for each row."""
+def line_writer(layout: Layout, formatters: Sequence[Formatter]) -> Callable[[Sequence[Row]], list[bytes]]:
+    """Return a function that turns rows into lines of COPY output."""
     writers = _writers(layout, layout.force_quote, len(formatters))
     null = layout.null
     delimiter = layout.delimiter
@@ -35,15 +36,14 @@ def column_writer(layout: Layout, formatters: Sequence[Formatter]) -> Callable[[
         written = iter(texts)
         return [null if value is None else next(written) for value in column]
 
-    def lines(columns: list[Column]) -> list[bytes]:
-        rows = zip(*map(fields, columns, formatters, writers), strict=True)
-        return [encode(delimiter.join(row) + "\n", encoding) for row in rows]
+    def lines(rows: Sequence[Row]) -> list[bytes]:
+        if not rows or not formatters:
+            return [b"\n"] * len(rows)
+        columns = map(fields, zip(*rows, strict=True), formatters, writers)
+        texts = map(delimiter.join, zip(*columns, strict=True))
+        return [encode(text + "\n", encoding) for text in texts]
 
     return lines
-
-
-def texts_of(column: Column, format_: Formatter) -> list[str | None]:
-    return [None if value is None else format_(value) for value in column]
 
 
 def header_line(layout: Layout, names: Sequence[str]) -> bytes:

@@ -66,13 +66,6 @@ class CopyIn(Protocol):
     async def write(self, chunk: bytes) -> None:
         """Accept the next chunk of COPY data from the client."""
 
-    @property
-    def holds_input(self) -> bool:
-        """Whether some of the accepted data waits for more, so that worker processes can parse ahead."""
-
-    async def catch_up(self) -> None:
-        """Process the data that is held, because no more is coming for now. Call it only if `holds_input`."""
-
     async def finish(self) -> str:
         """End the data and return the command tag."""
 

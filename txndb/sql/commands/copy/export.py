@@ -11,11 +11,11 @@ from msgspec.structs import replace
 
 from txndb.exceptions import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.exceptions.sqlstate import SqlState
+from txndb.sql import types
 from txndb.sql.catalog.activity import CopyStatement
 from txndb.sql.copy.binary import HEADER, TRAILER, row_writer
 from txndb.sql.copy.layout import Layout, copied_columns, layout_of
-from txndb.sql.copy.output_queue import OutputQueue
-from txndb.sql.copy.writing import header_line
+from txndb.sql.copy.writing import header_line, line_writer
 from txndb.sql.ddl.lookup import maybe_table
 from txndb.sql.executor.writes.writer import in_turns
 from txndb.sql.parse import ast
@@ -94,12 +94,12 @@ class CopyTo:
         if layout.header:
             self._first.append([header_line(layout, [column.name for column in output])])
         column_types = [column.type for column in output]
-        self._queue: OutputQueue | None = None
         if self.binary:
             self._lines = row_writer(column_types, session.env)
         else:
-            self._queue = OutputQueue(layout, column_types, session.env, session.services.pool)
-            self._lines = self._queue.lines_of
+            self._lines = line_writer(
+                layout, [types.text_formatter(one, session.env) for one in column_types]
+            )
 
     async def start(self, execution: Execution) -> None:
         """Read and encode the first rows. A statement that writes is read to its end, so that nothing can fail after
@@ -135,9 +135,8 @@ class CopyTo:
                 if self._may_be_cancelled:
                     await self._guard.run(asyncio.sleep(0), self._since_s)
             if self._rest is not None:
-                async with aclosing(self._stream(self._rest)) as batches:
-                    async for lines in batches:
-                        yield self._counted(lines)
+                async for rows in self._rest:
+                    yield self._counted(self._lines(rows))
         finally:
             self._info.copy_statement = None
             if self._rest is not None:
@@ -147,14 +146,6 @@ class CopyTo:
         if self.then is not None:
             await self._guard.run(self.then(), self._since_s)
         self.tag = f"COPY {self._progress.tuples_processed}"
-
-    def _stream(self, rest: RowStream) -> AsyncGenerator[list[bytes], None]:
-        if self._queue is not None:
-            return self._queue.stream(rest, self._wait_for)
-        return (self._lines(rows) async for rows in rest)
-
-    def _wait_for(self, lines: Awaitable[list[bytes]]) -> Awaitable[list[bytes]]:
-        return self._guard.run(lines, self._since_s) if self._may_be_cancelled else lines
 
     def _counted(self, lines: list[bytes]) -> list[bytes]:
         if (

@@ -8,14 +8,13 @@ transaction that needs a retry fails with 40001.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 from msgspec.structs import asdict
 
 from txndb.exceptions import FeatureNotSupportedError, QueryCanceledError, RetryError, SqlError, TxndbError
 from txndb.exceptions.sqlstate import SqlState
-from txndb.memory.budget import MemoryKind
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.modify.targets import has_instead, view_as_table
 from txndb.sql.bridge import interruptible
@@ -26,7 +25,6 @@ from txndb.sql.commands.copy.bulk_load import BulkLoader, bulk_loader_for
 from txndb.sql.commands.copy.export import copy_to
 from txndb.sql.commands.copy.skipping import RowSkipper
 from txndb.sql.copy.binary import BinaryReader
-from txndb.sql.copy.input_queue import InputQueue, Step
 from txndb.sql.copy.insertion import insert_statement, row_filter, stored_rows
 from txndb.sql.copy.layout import copied_columns, layout_of
 from txndb.sql.copy.rows import RowBuffer, RowReader
@@ -155,9 +153,7 @@ class CopyFrom:
         self.then: Callable[[], Awaitable[None]] | None = None
         self.on_success: Callable[[str], None] = lambda tag: None
         self.on_failure: Callable[[], None] = lambda: None
-        held_input = session.services.budget.open(MemoryKind.WORKERS, session.env.process_id)
         self._reader = reader
-        self._input = InputQueue(reader, session.services.pool, held_input)
         self.batch = batch
         self.column_count = column_count
         """The number of columns in each row."""
@@ -198,14 +194,6 @@ class CopyFrom:
         """Process a chunk of the client's data. An error ends the COPY and fails its transaction."""
         await self._run_guarded(self._take(chunk))
 
-    @property
-    def holds_input(self) -> bool:
-        return self._input.holds_input
-
-    async def catch_up(self) -> None:
-        """Process the data that was held back. An error ends the COPY and fails its transaction."""
-        await self._run_guarded(self._take_steps(self._input.release()))
-
     async def _run_guarded(self, work: Awaitable[None]) -> None:
         try:
             await self.session.guard.run(work, self.since_s)
@@ -217,27 +205,25 @@ class CopyFrom:
             raise
 
     async def _take(self, chunk: bytes, last: bool = False) -> None:
-        for start in range(0, len(chunk) or 1, PIECE_BYTES_MAX):
-            await self._take_steps(self._input.add(chunk[start : start + PIECE_BYTES_MAX], is_last=last))
-
-    async def _take_steps(self, steps: AsyncIterator[Step]) -> None:
         try:
-            async for step in steps:
-                await self._take_step(step)
+            for start in range(0, len(chunk) or 1, PIECE_BYTES_MAX):
+                await self._take_piece(chunk[start : start + PIECE_BYTES_MAX], last=last)
         except TxndbError as error:
             raise await self._fail(error) from None
 
-    async def _take_step(self, step: Step) -> None:
+    async def _take_piece(self, piece: bytes, *, last: bool) -> None:
         batch = self.batch
-        self._unflushed_bytes += step.size_bytes
-        self.progress.bytes_processed += step.size_bytes
+        self._unflushed_bytes += len(piece)
+        self.progress.bytes_processed += len(piece)
         try:
-            await interruptible(partial(step.append_rows, batch))  # It may complete a large value.
+            await interruptible(
+                partial(self._reader.feed, piece, batch, last=last)
+            )  # It may end a large value.
         except TxndbError:
             if not (self.found.calls or self.skipper):  # a trigger may fix an invalid row
                 await self._execution.run_step(self._check)
             raise
-        while batch.rows and (step.is_last or self._is_batch_full()):
+        while batch.rows and (last or self._is_batch_full()):
             await self._execution.run_step(self._flush)
             await asyncio.sleep(0)
 
@@ -348,7 +334,6 @@ class CopyFrom:
     def _stop_sending(self) -> None:
         self.on_failure()
         self.session.context.info.copy_statement = None
-        self._input.abandon()
         if self.loader is not None:
             self.loader.writer.abandon()
 
