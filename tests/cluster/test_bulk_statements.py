@@ -171,7 +171,7 @@ def test_only_ascending_entries_are_written_before_the_scan_has_ended(
 ):
     monkeypatch.setattr(backfill, "BUFFERED_ROWS_MAX", 100)
     monkeypatch.setattr(backfill, "SORTED_ROWS", 100)
-    monkeypatch.setattr(sorter, "NODE_WRITES_MAX", 50)
+    monkeypatch.setattr(sorter, "RUN_WRITES_MAX", 50)
     world.at(
         1,
         "CREATE TABLE t (id int PRIMARY KEY, v int)",

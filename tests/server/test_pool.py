@@ -14,7 +14,6 @@ import pytest
 
 from txndb.memory.budget import MemoryBudget, MemoryKind
 from txndb.resources.limits import NodeLimits
-from txndb.resources.scheduler import TENANT, Scheduler, Share
 from txndb.server.pool import core
 from txndb.server.pool.core import WORKER_BYTES, ProcessPool
 
@@ -154,14 +153,3 @@ def test_task_of_a_stopped_worker_is_repeated_once_the_worker_is_gone(monkeypatc
             assert not await pool.run(partial(is_running, pid))
 
     assert "no answer" in with_pool(work)[0]
-
-
-def test_time_of_a_worker_counts_towards_the_limit_of_its_tenant():
-    tenant = Scheduler(lambda: 0).tenant(Share(1, 1, limit_percent=10))
-
-    async def work(pool, memory):
-        TENANT.set(tenant)
-        await pool.run(partial(sum, range(1_000_000)))
-
-    with_pool(work)
-    assert tenant.ready_us() == 10 * tenant.used_us > 0

@@ -1,4 +1,4 @@
-"""A sorter gives the same writes in key order, wherever its runs are sorted and however often they are merged."""
+"""A sorter gives the same writes in key order, however often its runs are merged."""
 
 import asyncio
 from random import Random
@@ -8,8 +8,6 @@ import pytest
 from txndb.exceptions import DiskFullError
 from txndb.memory.budget import MemoryBudget, MemoryKind, MemoryScratch
 from txndb.resources.limits import NodeLimits
-from txndb.resources.pool import InlinePool
-from txndb.server.pool.core import WORKER_BYTES, ProcessPool
 from txndb.txn.buffer import sorted_run, sorter, spilled
 from txndb.txn.buffer.sorter import Sorter
 
@@ -19,8 +17,8 @@ def random_writes(rng, count):
     return [(key, bytes(rng.choice((0, 5, 300)))) for key in rng.sample(sorted(keys), len(keys))]
 
 
-async def sort(rng, budget, pool, writes):
-    sorting = Sorter(budget, None, pool)
+async def sort(rng, budget, writes):
+    sorting = Sorter(budget, None)
     position = 0
     while position < len(writes):
         count = rng.randrange(60)
@@ -33,8 +31,7 @@ async def sort(rng, budget, pool, writes):
 
 @pytest.fixture
 def small_runs(monkeypatch):
-    monkeypatch.setattr(sorter, "RUN_WRITES_MAX", 100)
-    monkeypatch.setattr(sorter, "NODE_WRITES_MAX", 30)
+    monkeypatch.setattr(sorter, "RUN_WRITES_MAX", 30)
     monkeypatch.setattr(sorted_run, "BLOCK_WRITES_MAX", 8)
     monkeypatch.setattr(spilled, "MERGED_RUNS", 3)
 
@@ -45,25 +42,8 @@ def test_writes_leave_in_key_order_and_nothing_stays_behind():
         rng = Random(seed)
         budget = MemoryBudget(NodeLimits(write_buffer_bytes=rng.choice((1, 3_000, 1 << 20))))
         writes = random_writes(rng, rng.choice((0, 1, 25, 40, 1_000)))
-        assert asyncio.run(sort(rng, budget, InlinePool(), writes)) == sorted(writes)
+        assert asyncio.run(sort(rng, budget, writes)) == sorted(writes)
         assert not budget.bytes and not budget.scratch_bytes
-
-
-@pytest.mark.process
-@pytest.mark.usefixtures("small_runs")
-def test_worker_sorts_the_runs():
-    async def work():
-        budget = MemoryBudget(working_bytes=4 * WORKER_BYTES)
-        pool = ProcessPool(budget, pytest.fail)
-        try:
-            assert await sort(rng, budget, pool, writes) == sorted(writes)
-            assert pool.workers
-        finally:
-            await pool.close()
-
-    rng = Random(1)
-    writes = random_writes(rng, 1_000)
-    asyncio.run(work())
 
 
 def test_few_writes_need_no_scratch_file_and_a_full_disk_fails_more(monkeypatch):
@@ -74,30 +54,10 @@ def test_few_writes_need_no_scratch_file_and_a_full_disk_fails_more(monkeypatch)
     rng = Random(2)
     budget = MemoryBudget()
     writes = random_writes(rng, 200)
-    assert asyncio.run(sort(rng, budget, InlinePool(), writes)) == sorted(writes)
-    monkeypatch.setattr(sorter, "NODE_WRITES_MAX", 30)
+    assert asyncio.run(sort(rng, budget, writes)) == sorted(writes)
+    monkeypatch.setattr(sorter, "RUN_WRITES_MAX", 30)
     with pytest.raises(DiskFullError):
-        asyncio.run(sort(rng, budget, InlinePool(), writes))
-
-
-@pytest.mark.usefixtures("small_runs")
-def test_closing_cancels_the_run_that_is_being_sorted():
-    class StuckPool(InlinePool):
-        def run(self, task):
-            answers.append(asyncio.get_running_loop().create_future())
-            return answers[-1]
-
-    async def work():
-        sorting = Sorter(budget, None, StuckPool())
-        await sorting.add(random_writes(Random(3), 100))
-        assert budget.spillable_bytes
-        sorting.close()
-
-    answers = []
-    budget = MemoryBudget()
-    asyncio.run(work())
-    assert [answer.cancelled() for answer in answers] == [True]
-    assert not budget.bytes
+        asyncio.run(sort(rng, budget, writes))
 
 
 def test_sorter_spills_when_others_have_pinned_nearly_all_memory():
@@ -105,5 +65,5 @@ def test_sorter_spills_when_others_have_pinned_nearly_all_memory():
     budget.open(MemoryKind.SETTINGS, 1).pin(budget.working_bytes - 100_000)
     rng = Random(4)
     writes = random_writes(rng, 8_000)
-    assert asyncio.run(sort(rng, budget, InlinePool(), writes)) == sorted(writes)
+    assert asyncio.run(sort(rng, budget, writes)) == sorted(writes)
     assert budget.spills and not budget.refusals

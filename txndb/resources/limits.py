@@ -273,7 +273,7 @@ class NodeLimits(msgspec.Struct, frozen=True):
     idle_slot_us: int = 7 * 24 * 3600 * 1_000_000
     """A replication slot that has had no reader for this long is invalidated."""
     worker_processes: int = 8
-    """The most processes that do bulk work for the node. It also leaves one core free, and 0 turns them off."""
+    """The most processes that write the files of loads and snapshots. One core stays free, and 0 turns them off."""
 
     @property
     def internal_lock_wait_us(self) -> int:

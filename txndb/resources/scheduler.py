@@ -124,13 +124,6 @@ class Tenant:
         if self.others:
             self.scheduler.wake()
 
-    def charge_worker(self, cost_us: int) -> None:
-        """Count the time of a worker process (rule Z7). It delays no other tenant, so only the limit concerns it."""
-        self.used_us += cost_us
-        if self.share.limit_percent:
-            allowed_us = max(self.allowed_us, self.scheduler.now_us() - BURST_US)
-            self.allowed_us = allowed_us + cost_us * 100 // self.share.limit_percent
-
     def ready_us(self) -> int:
         """Return the earliest time at which one of the tenant's waiting flows may start."""
         allowed_us = self.allowed_us if self.share.limit_percent else 0

@@ -56,7 +56,6 @@ SMALL: Final = (
     Variant(backfill, "SORTED_ROWS", 4),
     Variant(ingest_writer, "WAIT_S_MAX", 2),
     Variant(sorter, "RUN_WRITES_MAX", 3),
-    Variant(sorter, "NODE_WRITES_MAX", 1),
     Variant(garbage, "GARBAGE_CHUNK_KEYS", 2),
     Variant(concurrent_index, "STEP_ROWS", 2),
     Variant(changes, "PAGE_CHANGES_MAX", 2),

@@ -113,7 +113,6 @@ class SqlNode:
             virtual=virtual,
             settings=node.options.settings,
             budget=node.memory,
-            pool=node.pool,
             host=node,
             compile_program=self.compile_program,
             monotonic_us=time.monotonic_us,

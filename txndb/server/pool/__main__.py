@@ -6,11 +6,10 @@ import gc
 import os
 import pickle
 import socket
-import sys
 from contextlib import suppress
 from typing import BinaryIO, Final
 
-from txndb.server.pool.protocol import LENGTH, code_identity, pickled, timed
+from txndb.server.pool.protocol import LENGTH, code_identity, pickled
 
 NICENESS: Final = 5
 
@@ -22,14 +21,10 @@ def _send(channel: socket.socket, pieces: list[bytes]) -> None:
 
 def _answer_next_task(tasks: BinaryIO) -> list[bytes]:
     task = pickle.load(tasks)
-    limit = sys.getrecursionlimit()
-    sys.setrecursionlimit(limit // 2)  # The node decides what is nested too deeply, and its stack is fuller.
     try:
-        return pickled(timed(task))
+        return pickled(task())
     except Exception:  # noqa: BLE001 - the node repeats the task in place, and so gets the error itself
         return []
-    finally:
-        sys.setrecursionlimit(limit)
 
 
 def main() -> None:

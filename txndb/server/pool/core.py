@@ -13,9 +13,8 @@ from typing import Final, TypeVar
 
 from txndb.host.platform import usable_cores
 from txndb.memory.budget import MemoryBudget, MemoryKind
-from txndb.resources.scheduler import TENANT
 from txndb.server.pool.process import WorkerProcess
-from txndb.server.pool.protocol import code_identity, timed
+from txndb.server.pool.protocol import code_identity
 
 T = TypeVar("T")
 WORKER_BYTES: Final = 192 * 1024 * 1024
@@ -67,13 +66,9 @@ class ProcessPool:
     async def run(self, task: Callable[[], T]) -> T:
         async with self._places:
             if answer := await self._ask_a_worker(task):
-                result: T
-                result, cost_us = pickle.loads(answer)
-            else:
-                result, cost_us = await asyncio.get_running_loop().run_in_executor(None, timed, task)
-        if (tenant := TENANT.get()) is not None:
-            tenant.charge_worker(cost_us)
-        return result
+                result: T = pickle.loads(answer)
+                return result
+            return await asyncio.get_running_loop().run_in_executor(None, task)
 
     async def _ask_a_worker(self, task: Callable[[], object]) -> bytearray | None:
         for _ in range(ATTEMPTS):

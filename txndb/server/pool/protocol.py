@@ -1,6 +1,6 @@
 """The messages between a node and a worker process.
 
-The node sends a pickled task. The worker answers with a length and the pickled result of `timed`, or with the length 0
+The node sends a pickled task. The worker answers with a length and the pickled result, or with the length 0
 if the task has failed. Before its first answer, it sends its `code_identity` in the same way.
 """
 
@@ -8,14 +8,11 @@ from __future__ import annotations
 
 import os
 import pickle
-import time
-from collections.abc import Callable
 from struct import Struct
-from typing import Final, TypeVar
+from typing import Final
 
 from txndb.releases import versions
 
-T = TypeVar("T")
 LENGTH: Final = Struct("!Q")
 
 
@@ -32,12 +29,6 @@ def pickled(value: object) -> list[bytes]:
     pickler.fast = True  # Remembering each string would double the cost.
     pickler.dump(value)
     return pieces
-
-
-def timed(task: Callable[[], T]) -> tuple[T, int]:
-    """Return a task's result, and its processor time in microseconds."""
-    began_ns = time.thread_time_ns()
-    return task(), (time.thread_time_ns() - began_ns) // 1000
 
 
 def code_identity() -> bytes:

@@ -113,7 +113,7 @@ async def copy_rows(
     """Copy the entries of some indexes from a snapshot to their new places."""
     sources = sorted((span, old) for old in moved for span in old.spans)
     moves = [partial(moved_key, old, moved[old]) for _, old in sources]
-    async with IndexWriter(c.kv, c.txn, c.pool, list(moved.values())) as writer:
+    async with IndexWriter(c.kv, c.txn, list(moved.values())) as writer:
         async for numbers, pairs in keeper.view.scan_spans([span for span, _ in sources], ScanOptions()):
             rows = zip(numbers, pairs, strict=True)
             await writer.write([(new_key, value) for at, (key, value) in rows if (new_key := moves[at](key))])

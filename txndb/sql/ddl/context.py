@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from txndb.encoding.locations import IndexLocation
 from txndb.exceptions import FeatureNotSupportedError, sql_error
 from txndb.exceptions.sqlstate import SqlState
-from txndb.resources.pool import Pool
 from txndb.sql.binder.scalar.variables import Variables
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import with_yield_points, yield_point
@@ -100,7 +99,6 @@ class DdlContext:
     """The state of a running DDL statement: its transaction, and the catalog with its changes so far."""
 
     kv: KV
-    pool: Pool
     _ids: IdAllocator
     txn: Txn
     x: ExecContext

@@ -38,7 +38,6 @@ async def ddl_context(
     info = session.context.info
     return DdlContext(
         services.kv,
-        services.pool,
         services.ids,
         txn,
         x,

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from txndb.resources.pool import Pool
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.ddl.index_data.backfill import IndexWriter, NewEntries
 from txndb.sql.executor.context import ExecContext
@@ -22,12 +21,12 @@ from txndb.txn.api import KV, Txn
 class BulkLoader:
     """A bulk loader that replaces the INSERT operator for one COPY."""
 
-    def __init__(self, kv: KV, txn: Txn, pool: Pool, target: ResultRelation, x: ExecContext) -> None:
+    def __init__(self, kv: KV, txn: Txn, target: ResultRelation, x: ExecContext) -> None:
         codec = target.codec
         self._target = target
         indexes = (codec.primary, *codec.secondary)
         self._entries = NewEntries(codec, indexes, x, unique_violation)
-        self.writer = IndexWriter(kv, txn, pool, codec.table.locations)
+        self.writer = IndexWriter(kv, txn, codec.table.locations)
 
     async def insert(self, rows: Rows, x: ExecContext, lines: Callable[[], Sequence[int]]) -> int:
         """Store more rows and return their number, or raise the error of the first one that fails.
@@ -72,4 +71,4 @@ async def bulk_loader_for(block: Block, target: ResultRelation, x: ExecContext) 
             return None
         if [batch async for batch in txn.unlocked_view().scan(start, end, limit=1)]:
             return None
-    return BulkLoader(kv, txn, block.services.pool, target, x)
+    return BulkLoader(kv, txn, target, x)

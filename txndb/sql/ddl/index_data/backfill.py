@@ -27,7 +27,6 @@ from txndb.exceptions import InternalError, RetryError, SqlError, sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.ranges import api
 from txndb.resources.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
-from txndb.resources.pool import Pool
 from txndb.sql.binder.modify.dml import default_of
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, rowid_key, table_fields
@@ -89,7 +88,7 @@ class IndexWriter:
     sorted in scratch files, and written at the end.
     """
 
-    def __init__(self, kv: KV, txn: Txn, pool: Pool, indexes: Sequence[IndexLocation]) -> None:
+    def __init__(self, kv: KV, txn: Txn, indexes: Sequence[IndexLocation]) -> None:
         self.kv = kv
         self.txn = txn
         self._indexes = indexes
@@ -101,7 +100,7 @@ class IndexWriter:
         self._writing: asyncio.Task[None] | None = None
         self._highest_keys: dict[Span, bytes] = {}
         """The highest key that was sent for each span of an index, or the span's end if it is left to the sorter."""
-        self._out_of_order = Sorter(txn.memory, txn.attempt_id, pool)
+        self._out_of_order = Sorter(txn.memory, txn.attempt_id)
 
     async def write(self, writes: list[Write]) -> None:
         """Buffer entries, flushing as needed. Raise 54000 for an entry that is too large, as INSERT would."""
@@ -409,7 +408,7 @@ async def backfill_index(c: DdlContext, table: TableDesc, index: IndexDesc) -> N
             await writer.write(entries.of(await complete(rows[at : at + PAGE_ROWS])))
             await asyncio.sleep(0)
 
-    async with IndexWriter(c.kv, c.txn, c.pool, [table.location_of(index)]) as writer:
+    async with IndexWriter(c.kv, c.txn, [table.location_of(index)]) as writer:
         await each_row(c, codec, fill)
         await entries.check_remaining()
 
@@ -447,7 +446,7 @@ async def rewrite_table(
             await asyncio.sleep(0)
 
     await c.concurrency.before_locking_rows(c.catalog, (old.id,), rewrites=True)
-    async with IndexWriter(c.kv, c.txn, c.pool, new.locations) as writer:
+    async with IndexWriter(c.kv, c.txn, new.locations) as writer:
         await each_row(c, source, fill)
         await entries.check_remaining()
         c.discard(old, *old.all_indexes)

@@ -1,23 +1,22 @@
 """Finds duplicates among the keys of an index that starts empty, however many there are.
 
 Keys are looked up as they arrive while they fit into memory, or ascend. Beyond that, each look-up would read from every
-scratch file. The later keys are therefore only sorted, and duplicates among them are found as neighbors at the end.
+scratch file. The later keys are therefore only stored, and are checked together at the end.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterator, Sequence
+from itertools import count, repeat
+from typing import NamedTuple
 
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.table import Row
-from txndb.txn.buffer.write_buffer import UNLIMITED, WriteBuffer
-
-_NUMBER_BYTES: Final = 6
+from txndb.txn.buffer.repeated_keys import Page, first_repeated
 
 
 class Duplicate(NamedTuple):
@@ -30,49 +29,40 @@ class Duplicate(NamedTuple):
 
 
 class UniqueKeys:
-    """The keys of one unique index. No key may be a proper prefix of another."""
+    """The keys of one unique index."""
 
     def __init__(self, columns: Sequence[int], x: ExecContext) -> None:
         self._columns = columns
         self._budget = x.budget
+        self._owner = x.env.process_id
         self._checked = x.new_key_set()
-        self._unchecked = WriteBuffer(UNLIMITED, x.budget, x.env.process_id)
-        """The later keys, each followed by its number among them."""
-        self._unchecked_count = 0
+        self._unchecked: Spool[list[bytes]] = Spool(rows_bytes)
+        """The later keys, in batches."""
         self._described: Spool[list[list[Datum]]] = Spool(rows_bytes)
-        """For each of those, in batches, the row's place and the values of its key."""
-
-    def __del__(self) -> None:
-        self._unchecked.close()
+        """For each of those, the row's place and the values of its key."""
 
     def add(self, keys: list[bytes], rows: list[Row], places: Callable[[], Sequence[int]]) -> int | None:
         """Add the keys of some rows, and return the position of the first duplicate if that is known already."""
-        if not self._unchecked_count and self._checked.can_check_cheaply(keys):
+        if not self._unchecked and self._checked.can_check_cheaply(keys):
             return self._checked.add_distinct(keys)
-        numbered = enumerate(keys, self._unchecked_count)
-        self._unchecked.put_all(
-            {key + number.to_bytes(_NUMBER_BYTES, "big"): None for number, key in numbered}
-        )
-        self._unchecked_count += len(keys)
+        self._unchecked.append(keys, self._budget)
         values = [[row[position] for row in rows] for position in self._columns]
         self._described.append([list(places()), *values], self._budget)
         return None
 
     async def first_remaining_duplicate(self) -> Duplicate | None:
         """Return the first duplicate that `add` has not reported. Call this after the last key."""
-        first_number = self._unchecked_count
-        previous = b""
-        for page in self._unchecked.pages():
-            numbered = sorted(page)
-            keys = [entry[:-_NUMBER_BYTES] for entry in numbered]
-            earlier = self._checked.among(keys)
-            if earlier or keys[0] == previous or len(set(keys)) < len(keys):
-                for entry, key, neighbor in zip(numbered, keys, [previous, *keys], strict=False):
-                    if key == neighbor or key in earlier:
-                        first_number = min(first_number, int.from_bytes(entry[-_NUMBER_BYTES:], "big"))
-            previous = keys[-1]
-            await asyncio.sleep(0)
-        return await self._describe(first_number) if first_number < self._unchecked_count else None
+        number = await first_repeated(self._pages(), self._budget, self._owner) if self._unchecked else None
+        return None if number is None else await self._describe(number)
+
+    def _pages(self) -> Iterator[Page]:
+        """Yield all keys. The checked ones come first, and need no numbers because none of them is a repetition."""
+        for keys in self._checked.sorted_pages():
+            yield keys, repeat(-1)
+        number = 0
+        for keys in self._unchecked:
+            yield keys, count(number)
+            number += len(keys)
 
     async def _describe(self, number: int) -> Duplicate:
         for places, *values in self._described:

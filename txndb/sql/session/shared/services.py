@@ -13,7 +13,6 @@ from txndb.encoding.locations import IndexLocation
 from txndb.memory.budget import MemoryBudget
 from txndb.memory.holdings import Charge
 from txndb.primitives.ids import PROCESSES_MAX, Timestamp
-from txndb.resources.pool import Pool
 from txndb.resources.scheduler import Scheduler
 from txndb.sql.backup.archive import Location
 from txndb.sql.catalog.columnar import ColumnarCopies
@@ -192,14 +191,12 @@ class SqlServices:
         admin: Admin,
         settings: dict[str, str] | None = None,
         budget: MemoryBudget,
-        pool: Pool,
         host: SessionHost,
         compile_program: ProgramCompiler,
         monotonic_us: Callable[[], int],
     ) -> None:
         self.budget = budget
         """The memory budget of statements."""
-        self.pool = pool
         self.kv = kv
         self.leases = leases
         self.wall_us = wall_us
