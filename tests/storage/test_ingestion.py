@@ -138,7 +138,7 @@ def garbage_of(engine, threshold):
 @pytest.mark.parametrize("engine", ["rocks", "simulated", "sqlite"], indirect=True)
 @pytest.mark.parametrize("seed", first_seeds_in_gate(3, range(30)))
 def test_z6_versions_in_files_are_stored_and_found_like_those_in_batches(engine, seed, monkeypatch):
-    monkeypatch.setattr(version_files, "FILE_BYTES_MIN", 500)
+    monkeypatch.setattr(version_files, "FILE_BYTES", 500)
     monkeypatch.setattr(extents, "EXTENT_BYTES", 300)
     rng = Random(seed)
     versions = random_versions(rng)
@@ -170,7 +170,7 @@ def deleted_ts(versions):
 
 
 def test_extents_of_ingested_versions_need_no_scan(monkeypatch):
-    monkeypatch.setattr(version_files, "FILE_BYTES_MIN", 500)
+    monkeypatch.setattr(version_files, "FILE_BYTES", 500)
     monkeypatch.setattr(extents, "EXTENT_BYTES", 300)
     versions = [(data_key(b"k%03d" % number, 10), b"v" * 20) for number in range(200)]
     engine = migrated(MemoryEngine())

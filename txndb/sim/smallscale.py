@@ -83,7 +83,7 @@ Writes are prepared two per Raft entry, and a new leader rebuilds their locks pe
 PIECES: Final = (
     Variant(snapshots, "CHUNK_BYTES", 1_000),
     Variant(receiving, "GATHERED_BYTES_MAX", 0),
-    Variant(version_files, "FILE_BYTES_MIN", 400),
+    Variant(version_files, "FILE_BYTES", 400),
     Variant(sending, "RESUMED_CHUNKS_MIN", 1),
     Variant(sorted_run, "BLOCK_WRITES_MAX", 2),
     Variant(sorted_run, "PAGE_BLOCKS_MAX", 2),

@@ -21,8 +21,8 @@ from txndb.storage.engine import Pair, SortedFile
 from txndb.storage.extent_map import Summary, jittered, start_of_versions
 from txndb.storage.versioned import IN_HISTORY, LIVE_VALUE_BYTES_MAX, IngestedVersions, timestamp_of
 
-FILE_BYTES_MIN = 16 * 1024 * 1024
-"""Fewer bytes are written in batches, or a large store would have too many files."""
+FILE_BYTES = 16 * 1024 * 1024
+"""Loads and snapshots are cut into pieces of at least this size, or a large store would have too many files."""
 
 encode_pairs: Final = msgspec.msgpack.Encoder().encode
 decode_pairs: Final = msgspec.msgpack.Decoder(list[Pair]).decode
@@ -47,6 +47,11 @@ class VersionFiles(NamedTuple):
     blocks: list[bytes]
     """The encoded pairs of the live rows or of the history, if those are too few for a file or the engine has none."""
     versions: IngestedVersions
+
+
+def is_worth_a_file(size_bytes: int) -> bool:
+    """Return whether versions of this size cost less as a file than in batches, even if a worker must be started."""
+    return size_bytes >= FILE_BYTES // 2
 
 
 def build(
@@ -88,7 +93,7 @@ def _build(
         previous_key = pairs[-1][0]
     built = VersionFiles([], [], IngestedVersions(summaries, previous_key + b"\0", separator.deleted_ts))
     for side, file in ((separator.live, live_file), (separator.history, history_file)):
-        if file is not None and sum(map(len, side)) >= FILE_BYTES_MIN:
+        if file is not None and is_worth_a_file(sum(map(len, side))):
             built.files.append(file.write(chain.from_iterable(map(decode_pairs, side))))
         else:
             built.blocks.extend(side)

@@ -37,7 +37,7 @@ MANY = range(200)
 
 @pytest.fixture(autouse=True)
 def small_files(monkeypatch):
-    monkeypatch.setattr("txndb.storage.version_files.FILE_BYTES_MIN", 3_000)
+    monkeypatch.setattr("txndb.storage.version_files.FILE_BYTES", 3_000)
     monkeypatch.setattr(backfill, "BUFFERED_ROWS_MAX", CHUNK_ROWS)
     monkeypatch.setattr(backfill, "INGESTED_ROWS", CHUNK_ROWS)
     monkeypatch.setattr(backfill, "SORTED_ROWS", 4 * CHUNK_ROWS)

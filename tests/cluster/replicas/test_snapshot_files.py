@@ -27,7 +27,7 @@ STEPS = range(1, 18)
 def small_files(monkeypatch):
     monkeypatch.setattr("txndb.cluster.replicas.snapshots.CHUNK_BYTES", 1_000)
     monkeypatch.setattr("txndb.cluster.replicas.receiving.GATHERED_BYTES_MAX", 0)
-    monkeypatch.setattr("txndb.storage.version_files.FILE_BYTES_MIN", 2_500)
+    monkeypatch.setattr("txndb.storage.version_files.FILE_BYTES", 2_500)
 
 
 def lagging_world():
@@ -174,7 +174,7 @@ def test_node_that_has_not_joined_yet_counts_no_files():
 
 
 def test_snapshots_from_two_leaders_do_not_displace_each_other_while_their_files_are_built(monkeypatch):
-    monkeypatch.setattr("txndb.storage.version_files.FILE_BYTES_MIN", 4_000)
+    monkeypatch.setattr("txndb.storage.version_files.FILE_BYTES", 8_000)
     world = PlaceWorld(ranges=2, raft=RaftOptions(**SHORT_LOGS), node_dead_after=600_000_000, rebalance=False)
     sender = world.node(1).sender
     start = world.ranges()[-1].start

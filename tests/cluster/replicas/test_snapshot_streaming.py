@@ -17,7 +17,7 @@ RATE = 5_000
 def small_chunks(monkeypatch):
     monkeypatch.setattr("txndb.cluster.replicas.snapshots.CHUNK_BYTES", 300)
     monkeypatch.setattr("txndb.cluster.replicas.receiving.GATHERED_BYTES_MAX", 0)
-    monkeypatch.setattr("txndb.storage.version_files.FILE_BYTES_MIN", 600)
+    monkeypatch.setattr("txndb.storage.version_files.FILE_BYTES", 600)
 
 
 def wait_for_partial_snapshot(world, number):

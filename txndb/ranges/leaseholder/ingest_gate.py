@@ -25,7 +25,7 @@ CLOSED_US: Final = 5 * POLL_US
 
 def pending_bytes_max() -> int:
     """Return how much a range may have pending. That allows a load to go on while one of its files is built."""
-    return 4 * version_files.FILE_BYTES_MIN
+    return 4 * version_files.FILE_BYTES
 
 
 class IngestGate:
@@ -46,7 +46,7 @@ class IngestGate:
     def is_nearly_stored(self, start: bytes, end: bytes) -> bool:
         """Like `is_stored`, but ignore as much as can be stored in a moment."""
         queues = self._state.pending_ingests.overlapping(start, end)
-        is_small = sum(queue.size_bytes for queue in queues) <= version_files.FILE_BYTES_MIN // 32
+        is_small = sum(queue.size_bytes for queue in queues) <= version_files.FILE_BYTES // 32
         return is_small or self.is_stored(start, end)
 
     def is_stored(self, start: bytes, end: bytes, *, may_propose: bool = True) -> bool:

@@ -106,7 +106,7 @@ class IngestWriter:
     def _due_count(self, queue: IngestQueue) -> int:
         """Return how many of a queue's ingests should be stored now."""
         ingests = queue.ingests
-        if queue.size_bytes >= 2 * version_files.FILE_BYTES_MIN and (
+        if queue.size_bytes >= 2 * version_files.FILE_BYTES and (
             count := count_for_piece([ingest.size_bytes for ingest in ingests])
         ):
             return _extended_to_gap(ingests, count)

@@ -41,7 +41,7 @@ class Abandoned(Exception):
 
 def count_for_piece(sizes: Sequence[int]) -> int:
     """Return how many of the waiting blocks make a piece now. Enough stay behind that the last makes a file too."""
-    file_bytes = version_files.FILE_BYTES_MIN
+    file_bytes = version_files.FILE_BYTES
     count = piece_bytes = 0
     if sum(sizes) >= file_bytes * 11 // 4:
         while piece_bytes < file_bytes * 3 // 2:
@@ -52,7 +52,7 @@ def count_for_piece(sizes: Sequence[int]) -> int:
 
 def suits_file(sizes: Sequence[int]) -> bool:
     """Return whether blocks of these sizes should become a file."""
-    return sum(sizes) >= version_files.FILE_BYTES_MIN and max(sizes) <= BLOCK_BYTES_MAX
+    return version_files.is_worth_a_file(sum(sizes)) and max(sizes) <= BLOCK_BYTES_MAX
 
 
 class _Intrusions:
