@@ -33,7 +33,7 @@ BENCHMARKS = {
     "ratios": "transactions/ratios.py select insert update hot tpcb transfer oltp_read_write-committed",
     "scaleout": "cluster/scaleout.py --workloads tenants keys",
     "processes": "transactions/processes.py",
-    "everyday": "queries/everyday.py",
+    "applications": "applications/run.py",
     "shop": "queries/queries.py shop --nodes 1 3",
     "tpch": "queries/queries.py tpch --columnar auto off --change 1",
 }

@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 import psycopg
 
+from bench.applications.everyday import OPERATIONS, TABLES, Statement
 from bench.peers.systems import System
-from bench.queries.everyday import OPERATIONS, TABLES, Statement
 from bench.support.pgbench import Workload
 from bench.support.processor import settle, trees_ms
 from bench.support.rounds import alternate

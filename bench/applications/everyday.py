@@ -1,34 +1,15 @@
-"""Compares the cost of everyday operations with PostgreSQL's: `make bench`, or `python bench/queries/everyday.py`.
+"""The tables of a help desk, and short statements that an ORM sends to them without preparing them.
 
-One node and one PostgreSQL server hold the same help desk. The client does not prepare its statements, and its values,
-comments and list lengths differ in each call, as those of an ORM do. The figure is the server's mean processor time for
-an operation, so it includes the calls that miss a cache. The benchmark needs Linux, and fails if the answers differ.
+Values, comments and list lengths differ in each call, so some calls miss the plan cache.
 """
 
 from __future__ import annotations
 
-import argparse
-import sys
-import time
 from collections.abc import Callable
 from random import Random
-from statistics import geometric_mean
-
-import psycopg
-from psycopg.rows import TupleRow
-
-from bench.size.aged import Connection, format_ratio
-from bench.support.clusters import temporary_cluster
-from bench.support.postgres import find_postgres, temporary_postgres
-from bench.support.processor import processor_ms, settle
-from bench.support.rounds import alternate, mean_ratio_of, ratio_of
 
 CUSTOMERS = 2000
 WORDS = 300
-ROUNDS = 5
-CALLS = 20
-MEAN_RATIO_MAX = 5.0
-RATIO_MAX = 30.0
 
 TABLES = f"""
     CREATE TABLE customers (id bigint PRIMARY KEY, login varchar(40) UNIQUE, credit numeric(10, 2), profile jsonb);
@@ -118,57 +99,3 @@ OPERATIONS = {
         " WHERE words @@ q ORDER BY 2 DESC, id LIMIT 10"
     ),
 }
-
-
-def run_round(connection: Connection, pid: int, calls: list[Statement]) -> tuple[float, list[list[TupleRow]]]:
-    """Return the server's processor time for the statements in milliseconds, and their answers."""
-    before_ms = processor_ms([pid])
-    cursors = [connection.execute(text, parameters, prepare=False) for text, parameters in calls]
-    time.sleep(0.002)  # The kernel updates the clock when the process goes to sleep.
-    spent_ms = processor_ms([pid]) - before_ms
-    return spent_ms, [sorted(cursor) for cursor in cursors if cursor.description]
-
-
-def measure(servers: list[tuple[Connection, int]], name: str) -> list[list[float]]:
-    """Return an operation's mean cost on each server in each round, except for a first round that is not timed."""
-    rng = Random(name)
-    calls = [
-        [statement for _ in range(CALLS) for statement in OPERATIONS[name](rng)] for _ in range(1 + ROUNDS)
-    ]
-    ours, theirs = alternate(servers, len(calls), lambda server, turn: run_round(*server, calls[turn]))
-    if [answers for _, answers in ours] != [answers for _, answers in theirs]:
-        raise SystemExit(f"txndb and PostgreSQL give different answers for the operation: {name}")
-    return [[spent_ms / CALLS for spent_ms, _ in rounds[1:]] for rounds in (ours, theirs)]
-
-
-def main() -> None:
-    argparse.ArgumentParser(description=__doc__).parse_args()
-    if find_postgres() is None:
-        print("PostgreSQL's server is not installed, so nothing is measured.", file=sys.stderr)
-        return
-    with (
-        temporary_cluster(1) as cluster,
-        temporary_postgres() as postgres_url,
-        psycopg.connect(cluster.nodes[0].url, autocommit=True) as ours,
-        psycopg.connect(postgres_url, autocommit=True) as theirs,
-    ):
-        for connection in (ours, theirs):
-            connection.execute(TABLES)
-            connection.execute("ANALYZE")
-        pid = cluster.nodes[0].info.pid
-        settle([pid], quiet_s=1)
-        costs = {name: measure([(ours, pid), (theirs, theirs.info.backend_pid)], name) for name in OPERATIONS}
-    lines = ["| Operation | txndb, ms | PostgreSQL, ms | Ratio |", "|---" * 4 + "|"]
-    for name, (ours_ms, theirs_ms) in costs.items():
-        ratio = ratio_of(ours_ms, theirs_ms)
-        missed = " **missed**" if geometric_mean(ours_ms) > RATIO_MAX * geometric_mean(theirs_ms) else ""
-        lines.append(
-            f"| {name} | {geometric_mean(ours_ms):.2f} | {geometric_mean(theirs_ms):.2f} | {ratio:.2f}{missed} |"
-        )
-    mean = mean_ratio_of(costs.values())
-    text = "\n".join([*lines, f"| geometric mean | | | {format_ratio(mean, MEAN_RATIO_MAX)} |"]) + "\n"
-    print(text)
-
-
-if __name__ == "__main__":
-    main()
