@@ -15,6 +15,7 @@ from tests.fuzz.differential.exchanges import ExchangeTrial
 from tests.fuzz.differential.graphs import GraphTrial
 from tests.fuzz.differential.plans import PlanTrial
 from tests.fuzz.differential.queries import Queries
+from tests.fuzz.differential.routines import RoutineTrial
 from tests.fuzz.differential.schema import Column, Table
 from tests.fuzz.differential.servers import (
     EXCLUDED,
@@ -96,6 +97,17 @@ def test_indexes_and_constraints_match_postgresql_on_each_kind_of_table(postgres
             if difference := CrossingTrial(servers, seed, counts).run():
                 pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)
     assert counts[FAILED] + counts[EXCLUDED] < counts[SAME] / 4, counts
+
+
+@pytest.mark.fuzz
+@pytest.mark.process
+def test_loops_triggers_policies_and_nested_subqueries_match_postgresql(postgres_url: str) -> None:
+    counts: Counter[str] = Counter()
+    with closing(servers_by_seed(postgres_url, seeds(1))) as trials:
+        for seed, servers in trials:
+            if difference := RoutineTrial(servers, seed, counts).run():
+                pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)
+    assert counts[FAILED] + counts[EXCLUDED] < counts[SAME] / 10, counts
 
 
 def test_fuzzer_renders_constants_as_sql_literals_or_as_bind_parameters() -> None:

@@ -6,6 +6,7 @@ UPDATE) and writes it back. A read must include all acknowledged additions, and 
 progress or have an unknown outcome.
 
 Some additions use WHERE CURRENT OF, at any isolation level. In some runs a trigger suppresses redundant updates.
+Others are made of several parts, which a loop or a trigger adds (B7). Some reads call a function for each shard.
 
 It looks for lost updates (K1, K2, M4), commits that are applied twice (C2, M6), and inconsistent or stale reads (S1,
 L2).
@@ -25,6 +26,33 @@ from txndb.workloads.verdicts import findings
 _COUNTERS: Final = 3
 _LEVELS: Final = ("BEGIN ISOLATION LEVEL SERIALIZABLE", READ_COMMITTED, REPEATABLE_READ)
 """A client may replace a plain BEGIN by an implicit transaction, in which no cursor can be declared."""
+_ROUTINES: Final = (
+    """CREATE FUNCTION add_parts(key int, shards int[], amounts int[]) RETURNS void LANGUAGE plpgsql AS $$ BEGIN
+    FOR i IN 1..cardinality(shards) LOOP BEGIN
+        UPDATE counters SET n = n + amounts[i] WHERE shard = shards[i] AND c = key;
+        IF NOT FOUND THEN INSERT INTO counters VALUES (shards[i], key, amounts[i]); END IF;
+    EXCEPTION WHEN unique_violation THEN
+        UPDATE counters SET n = n + amounts[i] WHERE shard = shards[i] AND c = key;
+    END; END LOOP; END $$""",
+    "CREATE TABLE counter_parts (id SERIAL PRIMARY KEY, shard INT, c INT, n INT)",
+    """CREATE FUNCTION add_part() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+    IF TG_WHEN = 'BEFORE' THEN NEW.n := -NEW.n; RETURN NEW; END IF;
+    INSERT INTO counters VALUES (NEW.shard, NEW.c, -NEW.n)
+        ON CONFLICT (shard, c) DO UPDATE SET n = counters.n + excluded.n;
+    RETURN NULL; END $$""",
+    "CREATE TRIGGER negate BEFORE INSERT ON counter_parts FOR EACH ROW EXECUTE FUNCTION add_part()",
+    "CREATE TRIGGER add AFTER INSERT ON counter_parts FOR EACH ROW EXECUTE FUNCTION add_part()",
+    """CREATE FUNCTION shard_of(int, int) RETURNS bigint LANGUAGE sql STABLE
+    AS 'SELECT n FROM counters WHERE shard = $1 AND c = $2'""",
+)
+_ADDITIONS_IN_PARTS: Final = (
+    "SELECT add_parts({key}, ARRAY{shards}, ARRAY{amounts})",
+    "INSERT INTO counter_parts (shard, n, c) SELECT *, {key} FROM unnest(ARRAY{shards}, ARRAY{amounts})",
+)
+_SUMS: Final = (
+    "SELECT coalesce(sum(n), 0)::bigint FROM counters WHERE c = $1",
+    "SELECT coalesce(sum(n), 0)::bigint FROM (SELECT shard_of(s, $1) AS n FROM generate_series(0, 3) s OFFSET 0) s",
+)
 
 
 class Counter:
@@ -42,6 +70,8 @@ class Counter:
             "CREATE TABLE counters (shard INT, c INT, n BIGINT NOT NULL, PRIMARY KEY (shard, c))"
         )
         await client.single("CREATE INDEX counters_c ON counters (c)")
+        for definition in _ROUTINES:
+            await client.single(definition)
         if self.shards == 2 and self.negative:
             await client.single(
                 "CREATE TRIGGER unchanged BEFORE UPDATE ON counters FOR EACH ROW "
@@ -119,13 +149,19 @@ class Counter:
             for added in (0, amount):
                 await client.statement("UPDATE counters SET n = n + $1 WHERE CURRENT OF shard", (added,))
 
+        async def in_parts() -> None:
+            shards = [shard, other, other, shard]
+            amounts = [amount + moved, -moved, 1, -1]
+            await client.statement(_ADDITIONS_IN_PARTS[lock].format(key=key, shards=shards, amounts=amounts))
+
         ways = (update_or_insert, read_then_write, over_shards)
 
         async def perform() -> int:
             if style == 0:
                 await client.single(upsert, (shard, key, amount), writes=True)
-            elif moved % 4 == 0:
-                await client.transaction(through_cursor, _LEVELS[0 if client.locking else moved % 3])
+            elif moved % 4 < 2:
+                level = _LEVELS[0 if client.locking else moved % 3]
+                await client.transaction(in_parts if moved % 4 else through_cursor, level)
             else:
                 await client.transaction(ways[style - 1])
             return amount
@@ -134,7 +170,6 @@ class Counter:
 
     async def _read(self, client: SqlClient, key: int) -> None:
         style = client.rng.randrange(3)
-        one = "SELECT coalesce(sum(n), 0)::bigint FROM counters WHERE c = $1"
         shard_sql = "SELECT n FROM counters WHERE shard = $1 AND c = $2"
 
         async def shard_by_shard() -> int:
@@ -146,7 +181,7 @@ class Counter:
 
         async def perform() -> int:
             if style == 0:
-                return int((await client.single(one, (key,))).rows[0][0])
+                return int((await client.single(_SUMS[key % 2], (key,))).rows[0][0])
             return await client.transaction(shard_by_shard, "BEGIN READ ONLY" if style == 1 else "BEGIN")
 
         await client.operation("read", key, None, perform)

@@ -2,8 +2,8 @@
 
 Two transactions work on each key. Each checks whether the other's table has the key, and if not inserts it into its
 own. At most one may insert. The check uses one of these methods: FOR SHARE or FOR UPDATE, with or without NOWAIT; a
-subquery or join in a SKIP LOCKED statement; catching a foreign key violation; or a READ COMMITTED query under LOCK
-TABLE.
+subquery or join in a SKIP LOCKED statement; a subquery or a function that runs for several keys at once; catching a
+foreign key violation; or a READ COMMITTED query under LOCK TABLE.
 """
 
 from __future__ import annotations
@@ -23,6 +23,8 @@ _PRESENT: Final = (
     "SELECT k FROM skew{other} WHERE k = $1 FOR SHARE NOWAIT",
     "SELECT k FROM skew{other} WHERE k = $1 FOR UPDATE NOWAIT",
     "SELECT k FROM skew{other} WHERE k + 0 = $1 FOR UPDATE NOWAIT",
+    "SELECT s FROM generate_series($1::int, $1 + 3) s WHERE skew_has{other}(s) AND s + 0 = $1",
+    "SELECT s FROM generate_series($1::int, $1 + 3) s WHERE ARRAY(SELECT k FROM skew{other} WHERE k = s) @> ARRAY[$1]",
 )
 """Queries that return a row if the key is present."""
 _ABSENT: Final = (
@@ -52,6 +54,10 @@ class Skew:
         for half in range(2):
             await client.single(f"CREATE TABLE skew{half} (k INT PRIMARY KEY)")
             await client.single(f"CREATE TABLE skew_child{half} (k INT REFERENCES skew{half})")
+            await client.single(
+                f"CREATE FUNCTION skew_has{half}(int) RETURNS bool LANGUAGE sql STABLE "
+                f"AS 'SELECT EXISTS (SELECT FROM skew{half} WHERE k = $1)'"
+            )
             for part in range(self.splits):
                 await client.single(f"ALTER TABLE skew{half} SPLIT AT VALUES ({20 * part})")
 

@@ -30,6 +30,7 @@ from tests.fuzz.differential.grammar.coverage import Coverage
 from tests.fuzz.differential.grammar.trial import GrammarTrial
 from tests.fuzz.differential.graphs import GraphTrial
 from tests.fuzz.differential.plans import PlanTrial
+from tests.fuzz.differential.routines import RoutineTrial
 from tests.fuzz.differential.servers import Servers, servers_by_seed
 from tests.fuzz.differential.shrink import TRIES_MAX
 from tests.fuzz.differential.trial import Trial
@@ -50,8 +51,12 @@ def _kinds_of_trial(
         return (GraphTrial,)
     if options.crossing:
         return (CrossingTrial,)
+    if options.routines:
+        return (RoutineTrial,)
     # The graphs rely on the order of the primary key, which buckets do not keep.
-    return (Trial,) if options.sharded or options.colocated else (Trial, GraphTrial, CrossingTrial)
+    if options.sharded or options.colocated:
+        return Trial, RoutineTrial
+    return Trial, GraphTrial, CrossingTrial, RoutineTrial
 
 
 def main() -> int:
@@ -75,6 +80,11 @@ def main() -> int:
     only.add_argument("--graphs", action="store_true", help="generate only the graphs of foreign keys")
     only.add_argument(
         "--crossing", action="store_true", help="only cross indexes and constraints with kinds of tables"
+    )
+    only.add_argument(
+        "--routines",
+        action="store_true",
+        help="only draw nested subqueries, loops, triggers, functions and policies",
     )
     parser.add_argument("--sharded", action="store_true", help="make txndb's indexes hash-sharded")
     parser.add_argument("--colocated", action="store_true", help="use a group and reference tables on txndb")

@@ -82,7 +82,7 @@ class Builder:
     values that correlated subqueries take from an outer row are stored after those in the parameter list.
     """
 
-    def __init__(self, catalog: Catalog, param_count: int) -> None:
+    def __init__(self, catalog: Catalog, param_count: int, *, is_correlated: bool = False) -> None:
         self.catalog = catalog
         self.param_count = param_count
         self.effects = Effects()
@@ -103,7 +103,7 @@ class Builder:
         """How many of the scans built so far lock their rows, and need `LockAndRecheck`."""
         self._row_lock_count = 0
         """How many of the scans built so far lock rows in any way."""
-        self._subquery_depth = 0
+        self._subquery_depth = int(is_correlated)
         """The number of correlated subqueries around the node that is being built."""
         self._source: ph.Physical | None = None
         """The node whose rows the current root returns or modifies, without a further filter or join."""

@@ -107,6 +107,8 @@ FUNCTION_DEPTH: Final = 24
 Python's parser accepts only 200 nested parentheses, and one expression node may open several.
 """
 SMALL_NODES: Final = 12
+SHARED_CALLS_MIN: Final = 4
+"""Fewer calls of a function do not share their query."""
 LIST_ITEMS_MAX: Final = 64
 """Longer lists of operands, values or CASE arms are regrouped."""
 _COMPARISONS_PER_STEP: Final = 32
@@ -160,6 +162,10 @@ class Codegen:
         """Whether nothing with side effects runs between two rows, so that a stable function keeps its result."""
         self.repeats = bool(layout)
         """Whether the source runs for many rows, so that it pays to compute invariant calls only once."""
+        self._has_lookups = False
+        """Whether the source calls a function for each row whose calls may share their query."""
+        self._is_repeatable = True
+        """Whether the source has no effect and no other routine for each row, so that it may be evaluated twice."""
         self._nodes = 0
         self._depth = 0
         self._free: set[str] = set()
@@ -248,6 +254,8 @@ class Codegen:
         free = [name for name in self._operands[-1:] if name in part._free]
         self._free.update(free)
         self.row_names |= part.row_names
+        self._has_lookups |= part._has_lookups
+        self._is_repeatable &= part._is_repeatable
         name = self.temp()
         arguments = ", ".join([*part.row_names, *free])
         self.preamble.append(
@@ -344,6 +352,11 @@ class Codegen:
         checks: list[str] = []
         names: list[str] = []
         template = expr.source
+        if expr.volatility == "v":
+            self._is_repeatable = False
+        elif isinstance(expr.fn, RoutineCall) and self.repeats:
+            self._has_lookups |= expr.fn.is_lookup
+            self._is_repeatable &= expr.fn.is_lookup
         if may_take_long(expr):
             require_yield_points()
         if template is None and not expr.strict:
@@ -610,13 +623,21 @@ class Codegen:
         ]
         yield_point(len(body) // 8)
         try:
-            return define("\n".join(lines), self.namespace, "f")
+            made = define("\n".join(lines), self.namespace, "f")
         except (SyntaxError, MemoryError, RecursionError) as error:
             if isinstance(error, SyntaxError) and not error.msg.startswith("too many"):
                 raise  # The generated code is wrong. Only Python's limits on nesting are the statement's fault.
             raise sql_error(
                 SqlState.STATEMENT_TOO_COMPLEX, "expression is too complex", detail="It is nested too deeply."
             ) from None
+        may_share = self._has_lookups and self._is_repeatable and self.is_steady
+        return partial(_sharing_calls, made) if may_share and arguments == "rows, p, ctx" else made
+
+
+def _sharing_calls(function: Batch, rows: Sequence[Row], params: Sequence[Datum], env: EvalContext) -> Any:
+    if len(rows) < SHARED_CALLS_MIN or env.routines is None:
+        return function(rows, params, env)
+    return env.routines.sharing_calls(partial(function, rows, params, env))
 
 
 def has_structure(type_: SqlType) -> bool:

@@ -1,4 +1,4 @@
-"""Runs many executions of one DML statement by key as a set, so that they share their requests (rule B7).
+"""Runs many executions of DML statements by key as a set, so that they share their requests (rule B7).
 
 A set either has exactly the effects of its executions in order, or raises an error. The caller then undoes it and runs
 the executions one by one, which finds the first error, and waits for locks in the client's order.
@@ -10,18 +10,19 @@ from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final, cast
 
+from txndb.exceptions import SqlError
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.by_key.access import NeedsExecutorError
-from txndb.sql.executor.by_key.plans import KeyedPlan
 from txndb.sql.executor.by_key.run import KeyedRun, KeyedView
 from txndb.sql.executor.constraints.constraint_queue import run_after_checks
+from txndb.sql.executor.constraints.foreign_keys import parents_to_prefetch
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.modify.modify_table import WRITTEN_ROWS_MAX, ModifyTable
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.read_committed import read_committed_view
-from txndb.sql.executor.sequences.demand import announced, demand_for, draws_of
+from txndb.sql.executor.sequences.demand import CallSite, announced, demand_for, draws_of
 from txndb.sql.executor.spill.sizes import BATCH_BYTES, rows_bytes
 from txndb.sql.executor.spill.stores import as_list
 from txndb.sql.executor.writes.absent_keys import lock_absent_keys
@@ -56,111 +57,126 @@ def may_run_as_set(executable: Executable) -> bool:
 
 
 class ExecutionSet:
-    """The executions of a plan for which `may_run_as_set` holds."""
+    """Executions of plans for which `may_run_as_set` holds, each with its parameters."""
 
-    def __init__(self, executable: Executable, x: ExecContext, parameters: Sequence[Sequence[Datum]]) -> None:
-        assert isinstance(executable.operator, ModifyTable)
-        self._executable = executable
-        self._modify = executable.operator
+    def __init__(self, executions: Sequence[tuple[Executable, Sequence[Datum]]], x: ExecContext) -> None:
+        self.failed_at = 0
+        """After a failure, the position of the execution that has probably caused it, or 0."""
+        self._executions = executions
+        self._executables = list(dict.fromkeys(executable for executable, _ in executions))
         self._x = x
-        self._parameters = parameters
         self._held_bytes = 0
 
     async def run(self, *, may_run_by_key: bool) -> Outcomes:
         """Run the executions, or raise `NotASetError`."""
-        if self._rows_are_independent():
-            return await self._insert_together()
-        plan = self._executable.by_key
+        first, *others = self._executables
+        if not others and _are_rows_independent(first):
+            return await self._insert_together(first)
         # Under snapshot isolation, a prefetch could lock rows that the snapshot does not have.
-        if plan is None or not may_run_by_key or txn_of(self._x).snapshot is not None:
+        if not may_run_by_key or txn_of(self._x).snapshot is not None:
             raise NotASetError
         try:
-            return await self._run_in_order(plan)
+            return await self._run_in_order()
         except NeedsExecutorError:
             raise NotASetError from None
 
-    def _rows_are_independent(self) -> bool:
-        """Whether no execution can succeed because of a later one, as it might if a row referred to its own table."""
-        table = self._modify.target.table
-        if table.ancestor_is_referenced or any(key.table_id == table.id for key in table.foreign_keys):
-            return False
-        return self._executable.only_inserts
-
-    async def _insert_together(self) -> Outcomes:
+    async def _insert_together(self, executable: Executable) -> Outcomes:
         """Insert the rows of all executions as one INSERT of the general executor would."""
         x = self._x
-        inputs = []
+        modify = _modify_of(executable)
+        inputs: list[Rows] = []
         with self._announced_draws():
-            for x.params in self._parameters:
-                inputs.append(self._hold(await self._modify.input.collect(x)))
+            for _, x.params in self._executions:
+                self.failed_at = len(inputs)
+                inputs.append(self._hold(await modify.input.collect(x)))
+        self.failed_at = 0
         rows = [row for input_rows in inputs for row in input_rows]
         written: Rows = []
-        for first in range(0, len(rows), WRITTEN_ROWS_MAX):
-            written += await self._modify.target.insert(rows[first : first + WRITTEN_ROWS_MAX], x)
-            await x.yield_to_loop(4 * len(rows))
+        try:
+            for first in range(0, len(rows), WRITTEN_ROWS_MAX):
+                written += await modify.target.insert(rows[first : first + WRITTEN_ROWS_MAX], x)
+                await x.yield_to_loop(4 * len(rows))
+        except SqlError as error:
+            self.failed_at = (len(written) + (error.row or 0)) // len(inputs[0])
+            raise
         await run_after_checks(x)
-        if self._executable.output is None:
+        if executable.output is None:
             return [(len(input_rows), []) for input_rows in inputs]
         outcomes = []
         position = 0
-        for x.params, input_rows in zip(self._parameters, inputs, strict=True):
-            result = self._modify.new_result(x)
+        for (_, x.params), input_rows in zip(self._executions, inputs, strict=True):
+            result = modify.new_result(x)
             result.add(written[position : position + len(input_rows)])
             position += result.count
             outcomes.append((result.count, self._hold(as_list(result.rows))))
         return outcomes
 
-    async def _run_in_order(self, plan: KeyedPlan) -> Outcomes:
-        """Prefetch the first keys of all executions, and then call the plan's function for each."""
+    async def _run_in_order(self) -> Outcomes:
+        """Prefetch the first keys of all executions, and then call each one's function."""
         x = self._x
-        assert plan.first_keys is not None
         view = cast(KeyedView, x.view)
         txn = cast(Transaction, x.txn)
-        runs = [KeyedRun(plan, params, x.env, x.work.block, txn, view, x.work) for params in self._parameters]
+        runs: list[KeyedRun] = []
         keys = []
+        by_plan: dict[Executable, list[KeyedRun]] = {executable: [] for executable in self._executables}
         with self._announced_draws():
-            for run in runs:
+            for executable, params in self._executions:
+                self.failed_at = len(runs)
+                plan = executable.by_key
+                assert plan is not None and plan.first_keys is not None
+                run = KeyedRun(plan, params, x.env, x.work.block, txn, view, x.work)
                 keys += plan.first_keys(run)
                 self._hold(run.new_rows or [])
-        changes_rows = plan.scan_target is not None
-        conflict = self._modify.dml.conflict
-        if conflict is not None and not conflict.updates and txn_of(x).no_wound:
-            await self._lock_absent_keys(runs)
-        elif not await txn_of(x).prefetch(keys) and changes_rows:
-            raise NotASetError
+                runs.append(run)
+                by_plan[executable].append(run)
+        self.failed_at = 0
+        await self._lock_first_keys(keys, by_plan)
         if (read_committed := read_committed_view(x.view)) is not None:
             read_committed.restart()
-        outcomes = []
+        outcomes: Outcomes = []
         for run in runs:
+            self.failed_at = len(outcomes)
             outcome = run.call() or await run.finish(run.call)
             if outcome is None:
                 raise NotASetError(run.error)
             # At READ COMMITTED, an execution that finds no row would not have locked it.
-            if read_committed is not None and changes_rows and not outcome.count:
+            if read_committed is not None and run.new_rows is None and not outcome.count:
                 raise NotASetError
             outcomes.append((outcome.count, self._hold(outcome.rows)))
             await x.yield_to_loop(EXECUTION_WORK)
+        self.failed_at = 0
         return outcomes
+
+    async def _lock_first_keys(self, keys: list[bytes], by_plan: dict[Executable, list[KeyedRun]]) -> None:
+        txn = txn_of(self._x)
+        conflicts = [_modify_of(executable).dml.conflict for executable in by_plan]
+        if txn.no_wound and any(conflict is not None and not conflict.updates for conflict in conflicts):
+            if len(by_plan) > 1:  # Another statement may remove a row that DO NOTHING has found.
+                raise NotASetError
+            ((executable, runs),) = by_plan.items()
+            existing = await lock_absent_keys(txn, _modify_of(executable).target.keys_by_row(_new_rows(runs)))
+            for run in runs:
+                run.existing_keys = existing
+            return
+        parents = [
+            parent
+            for executable, runs in by_plan.items()
+            if executable.only_inserts
+            for parent in parents_to_prefetch(_modify_of(executable).target.table, _new_rows(runs), self._x)
+        ]
+        if not await txn.prefetch(keys, list(dict.fromkeys(parents))) and not all(
+            isinstance(executable.plan.root, InsertPlan) for executable in by_plan
+        ):
+            raise NotASetError
 
     def _announced_draws(self) -> AbstractContextManager[None]:
         """Let the new rows of all executions share a request to the source of each ordered sequence."""
-        root = self._executable.plan.root
         env = self._x.env
-        rows = root.source if isinstance(root, InsertPlan) else None
-        if (
-            not isinstance(rows, ConstantRows)
-            or rows.folded is not None
-            or session_of(env).sequences.ordered is None
-        ):
+        if session_of(env).sequences.ordered is None:
             return nullcontext()
-        draws = draws_of(expr for row in rows.exprs for expr in row)
-        return announced(env, demand_for(env, [(draws, params) for params in self._parameters]))
-
-    async def _lock_absent_keys(self, runs: list[KeyedRun]) -> None:
-        rows = [row for run in runs for row in run.new_rows or ()]
-        existing = await lock_absent_keys(txn_of(self._x), self._modify.target.keys_by_row(rows))
-        for run in runs:
-            run.existing_keys = existing
+        draws = {executable: _draws_of(executable) for executable in self._executables}
+        calls = [(draws[executable], params) for executable, params in self._executions]
+        return announced(env, demand_for(env, calls))
 
     def _hold(self, rows: Rows) -> Rows:
         """Count rows that stay in memory until the end of the set, and return them."""
@@ -168,3 +184,27 @@ class ExecutionSet:
         if self._held_bytes > BATCH_BYTES:
             raise NotASetError
         return rows
+
+
+def _modify_of(executable: Executable) -> ModifyTable:
+    return cast(ModifyTable, executable.operator)
+
+
+def _new_rows(runs: Sequence[KeyedRun]) -> Rows:
+    return [row for run in runs for row in run.new_rows or ()]
+
+
+def _are_rows_independent(executable: Executable) -> bool:
+    """Whether no INSERT can succeed because of a later one, as it might if a row referred to its own table."""
+    table = _modify_of(executable).target.table
+    if table.ancestor_is_referenced or any(key.table_id == table.id for key in table.foreign_keys):
+        return False
+    return executable.only_inserts
+
+
+def _draws_of(executable: Executable) -> list[CallSite]:
+    root = executable.plan.root
+    rows = root.source if isinstance(root, InsertPlan) else None
+    if not isinstance(rows, ConstantRows) or rows.folded is not None:
+        return []
+    return draws_of(expr for row in rows.exprs for expr in row)

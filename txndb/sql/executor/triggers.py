@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
-from txndb.sql.catalog.descriptors import TableDesc, TriggerDesc, column_type
+from txndb.sql.catalog.descriptors import FunctionDesc, TableDesc, TriggerDesc, column_type
 from txndb.sql.catalog.rowtypes import as_fields
 from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.codegen import Row
@@ -125,6 +125,14 @@ class Triggers:
         after_rows = [t for t in self._all if t.for_each_row and t.timing == "AFTER"]
         self._early_after_rows = [t for t in after_rows if t.name < FOREIGN_KEY_TRIGGER_NAME]
         self._after_rows = [t for t in after_rows if t.name >= FOREIGN_KEY_TRIGGER_NAME]
+        self.has_after_rows = bool(after_rows)
+        self.has_calling_conditions = any(
+            isinstance(x.catalog.descriptors.get(used_id), FunctionDesc)
+            for trigger in after_rows
+            if trigger.when is not None
+            for used_id in trigger.when.used_ids
+        )
+        """Whether the WHEN of an AFTER ROW trigger calls a routine, which may read the rows written so far."""
         self._keeps_rows = named and any(t.old_table or t.new_table for t in table.triggers)
         columns = [column for column in table.columns if not column.hidden]
         self._positions = [column.position for column in columns]
@@ -210,7 +218,7 @@ class Triggers:
         return tuple(cells)
 
     def early_after(self, old: Row | None, new: Row | None) -> None:
-        """Queue the AFTER ROW triggers that precede the foreign keys of a row, which is about to be written."""
+        """Queue the AFTER ROW triggers that precede the foreign keys of a written row."""
         if self._early_after_rows:
             for firing in self._due(self._early_after_rows, self._record(new), self._record(old)):
                 self._queue.append(firing, self._budget)

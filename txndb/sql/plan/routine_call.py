@@ -23,6 +23,8 @@ class RoutineCall(msgspec.Struct, frozen=True, cache_hash=True):
     """The collation of the arguments, which the parameters and the local variables take."""
     function_version: int = 0
     """The database's option of that name if the routine counts as a stored definition, and otherwise 0."""
+    is_lookup: bool = False
+    """Whether it is a stable SQL function of one value, whose calls may share their query (`routines.shared_calls`)."""
 
     def __call__(self, ctx: EvalContext, *values: Datum) -> Datum:
         if self.function_version and not ctx.semantics.is_stored:

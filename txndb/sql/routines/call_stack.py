@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
@@ -22,16 +22,18 @@ from txndb.exceptions import (
     FeatureNotSupportedError,
     LimitError,
     LockTimeoutError,
+    OverloadedError,
     SessionTimeoutError,
     SqlError,
     TxndbError,
+    drop_tracebacks,
     sql_error,
 )
 from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import wait
-from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.descriptors import DatabaseDesc, FunctionDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.newer_facts import NewerTableError
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
@@ -40,9 +42,11 @@ from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.read_committed import RestartStatementError
+from txndb.sql.executor.routine_runtime import NeedsRealRunError
 from txndb.sql.optimizer.routine_bodies import DeclaredType
 from txndb.sql.parse import ast
 from txndb.sql.routines.compiled import Convert, PlannedStatement, converter
+from txndb.sql.routines.dry_runs import DryRun
 from txndb.sql.routines.shared_snapshot import SharedSnapshot
 from txndb.sql.session.api import Result
 from txndb.sql.session.blocks.block import Block
@@ -80,6 +84,8 @@ class RunningStatement(NamedTuple):
     relations: Collection[int] | None
     """The relations that it reads or modifies, or None for DDL."""
     subqueries: dict[Any, Any]
+    unshared_calls: set[object]
+    """The functions whose calls have failed to share their query."""
 
 
 class CallStack:
@@ -108,6 +114,7 @@ class CallStack:
         """The number of commits that procedures have made."""
         self.maintenance_path = SAFE_PATH
         """The `search_path` of `with_maintenance_path`."""
+        self.dry_run: DryRun | None = None
         self._steps = 0
         self._checked: dict[tuple[object, ...], dict[Any, Any]] = {}
 
@@ -116,17 +123,60 @@ class CallStack:
         """The view of `snapshot`, if there is one."""
         return None if self.snapshot is None else self.snapshot.view
 
+    @property
+    def may_share(self) -> bool:
+        """Whether rows and rounds may share their work. They do not inside a dry run."""
+        return self.context.may_batch and self.dry_run is None
+
     def step(self, count: int = 1) -> None:
         """Count CPU-only work, and yield to other tasks at intervals."""
         self._steps += count
         if self._steps >= STEPS_A_TURN:
             self._steps = 0
             wait(asyncio.sleep(0))
+            if self.dry_run is not None:
+                self.dry_run.count_turn()
             if self.block.txn is not None:
                 wait(self.block.catalog_use.confirm_lease())
 
+    def without_effects(self, work: Callable[[], T]) -> T:
+        """Do `work` in a dry run that notes no statement."""
+        return self.as_dry_run(DryRun(self.context.env, may_note=False), work)
+
+    def as_dry_run(self, dry_run: DryRun | None, work: Callable[[], T]) -> T:
+        """Return the result of `work`, or raise `NeedsRealRunError` if it has an error, a notice or an effect.
+
+        Without a `dry_run`, it may read tables, and must have no effects of its own.
+        """
+        notices = self.context.notices
+        position = notices.position
+        outer = self.dry_run, notices.is_withheld
+        self.dry_run, notices.is_withheld = dry_run, True
+        try:
+            result = work()
+            if notices.position == position:
+                return result
+        except (*_CATCHABLE, LimitError, OverloadedError) as error:
+            # Only a routine's handler, which a dry run skips, is a reason to wait for a lock once more.
+            if isinstance(error, SessionTimeoutError) or (
+                dry_run is None and isinstance(error, LockTimeoutError)
+            ):
+                raise
+            drop_tracebacks(error)
+        finally:
+            self.dry_run, notices.is_withheld = outer
+            if notices.position > position:
+                notices.truncate(position)
+        raise NeedsRealRunError
+
+    def require_real_run(self) -> None:
+        """End a dry run, before something that has an effect or could see the writes that it has left out."""
+        if self.dry_run is not None:
+            raise NeedsRealRunError
+
     def notice(self, severity: str, error: TxndbError) -> None:
         """Queue a notice for a RAISE below EXCEPTION level."""
+        self.require_real_run()
         if len(self.session.notices) >= NOTICES_MAX:
             raise LimitError(f"a statement may have at most {NOTICES_MAX} unsent notices")
         self.session.notice(severity, error.code, error.message, error.hint, error.detail, may_refuse=True)
@@ -264,7 +314,7 @@ class CallStack:
 
     def run(self, found: Executable, values: Sequence[Datum], wanted: int = 0) -> tuple[int, Sequence[Row]]:
         """Run a planned statement. A query may stop after the first `wanted` rows."""
-        execution = self._execution(found, values)
+        execution = self.execution(found, values)
         if self.snapshot is None and found.by_key is not None and not found.has_variants:
             count, rows = wait(execution.run_to_end())
             return (
@@ -276,11 +326,12 @@ class CallStack:
 
     def open_locking(self, found: Executable, values: Sequence[Datum]) -> LockingQuery:
         """Start the query of a cursor with a locking clause. Its rows are chosen now, and locked as they are read."""
-        query = LockingQuery(self._execution(found, values))
+        query = LockingQuery(self.execution(found, values))
         wait(query.materialize())
         return query
 
-    def _execution(self, found: Executable, values: Sequence[Datum]) -> Execution:
+    def execution(self, found: Executable, values: Sequence[Datum]) -> Execution:
+        self.require_real_run()
         self.step(STEPS_OF_SQL)
         block = self.block
         snapshot = self.snapshot
@@ -292,6 +343,7 @@ class CallStack:
 
     def utility(self, source: Source, values: Sequence[Datum]) -> Result:
         """Run a utility statement."""
+        self.require_real_run()
         node = source.node
         session = self.session
         assert node is not None
@@ -328,6 +380,23 @@ class CallStack:
         for running in self.running:
             if running.relations is not None:
                 running.x.catalog = catalog
+
+    @contextmanager
+    def within(self, function: FunctionDesc) -> Iterator[None]:
+        """Take on the role and the settings of a routine, for the duration of a call."""
+        dry_run = self.dry_run
+        identity = self.context.identity
+        with (
+            nullcontext() if function.security == "invoker" else identity.acting_as(None, function.owner_id),
+            self.settings(function.settings) if function.settings else nullcontext(),
+        ):
+            if dry_run is None:
+                yield
+                return
+            outer = dry_run.functions
+            dry_run.functions = (*outer, function)
+            yield
+            dry_run.functions = outer
 
     @contextmanager
     def settings(self, settings: Sequence[tuple[str, str]]) -> Iterator[None]:
@@ -434,6 +503,8 @@ class CallStack:
         rollback to a savepoint cannot undo that (rule K7). A lock loss that is not yet known makes the commit fail, as
         after any read.
         """
+        if self.dry_run is not None:  # Any error ends it.
+            return work()
         block = self.block
         transactions = self.session.transactions
         with transactions.subtransaction(block):

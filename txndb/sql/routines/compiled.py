@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import cached_property, partial
 from typing import Any
 
 from txndb.primitives.datum import Datum
@@ -16,10 +17,14 @@ from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.executor.codegen import Codegen, Row, row_tuple
 from txndb.sql.executor.executable import Executable
+from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.optimizer.routine_bodies import BoundBody, DeclaredType
+from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
+from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import Call, Const, Expr, MakeArray, Param, walk
 from txndb.sql.plan.physical import ConstantRows, Plan, ProjectRows
+from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.routines.control_flow import Program
 from txndb.sql.types import EvalContext
 from txndb.sql.types.core import UNKNOWN, SqlType
@@ -53,10 +58,21 @@ class PlannedStatement:
 def _evaluator(plan: Plan) -> Evaluator | None:
     match plan.root:
         case ProjectRows(input=ConstantRows(exprs=((),)), exprs=(expr,)) | ConstantRows(exprs=((expr,),)):
-            subqueries = any(isinstance(e, Call) and isinstance(e.fn, InlineQuery) for e in walk(expr))
-            if not plan.changes and not subqueries:
-                return row_tuple(Codegen({}, len(plan.param_types)), (expr,))
+            calls = [part for part in walk(expr) if isinstance(part, Call)]
+            if plan.changes or any(isinstance(call.fn, InlineQuery) for call in calls):
+                return None
+            evaluate: Evaluator = row_tuple(Codegen({}, len(plan.param_types)), (expr,))
+            # A routine's own statements end a dry run if they have to.
+            is_volatile = any(
+                call.volatility == "v" and not isinstance(call.fn, RoutineCall) for call in calls
+            )
+            return partial(_in_real_run, evaluate) if is_volatile or plan.needs_own_transaction else evaluate
     return None
+
+
+def _in_real_run(evaluate: Evaluator, row: Row, values: Sequence[Datum], env: EvalContext) -> Row:
+    routines_of(env).call_stack.require_real_run()
+    return evaluate(row, values, env)
 
 
 class CompiledRoutine:
@@ -82,6 +98,17 @@ class CompiledRoutine:
                 body.code, body.declared, None if result.kind == ValueKind.RECORD else self.result
             )
 
+    @cached_property
+    def reads_row_counts(self) -> bool:
+        """Whether the routine may learn how many rows one of its statements has changed."""
+        if not isinstance(self.body.code, pl.Routine):
+            return False
+        found_slot = self.body.given.numbered
+        return any(
+            isinstance(part, pl.Diagnostics) or (isinstance(part, pl.Sql) and _names_slot(part, found_slot))
+            for part in pl.parts_of(self.body.code)
+        )
+
     def rows_in(self, sql: pl.Sql) -> list[int]:
         """Return the indexes of the row-typed variables that a statement can see.
 
@@ -94,6 +121,12 @@ class CompiledRoutine:
                 slot for slot in slots if self.body.declared[slot].type.kind == ValueKind.RECORD
             ]
         return found
+
+
+def _names_slot(sql: pl.Sql, slot: int) -> bool:
+    return any(
+        isinstance(node, ast.ColumnRef) and sql.slots.get(node.parts) == slot for node in nodes_in(sql.node)
+    )
 
 
 def converter(st: BindContext, source: SqlType, target: DeclaredType) -> Convert:

@@ -46,6 +46,8 @@ _METHODS: Final[dict[type, str]] = {
     pl.Close: "close",
     pl.EndTransaction: "end_transaction",
 }
+_IN_DRY_RUNS: Final = (pl.Assign, pl.Raise, pl.Assert, pl.Run, pl.Diagnostics)
+"""Those of these statements whose only effects are on variables, or go through the call stack."""
 
 
 class Site(NamedTuple):
@@ -164,14 +166,22 @@ class _Writer:
             case pl.Block():
                 self._block(step)
             case pl.While() | pl.For():
-                part = Part(self._program, lambda writer: writer.loop(step))
-                run = f"{self._name(part)}.run"
-                self._leave_with(
-                    f"call.iterate({self._name(step)}, {run})" if type(step) is pl.For else f"{run}(call)"
-                )
+                self._leave_with(self._loop_call(step))
             case _:
+                if not isinstance(step, _IN_DRY_RUNS):
+                    self._line("frame.call_stack.require_real_run()")
                 self._line(f"call.{_METHODS[type(step)]}({self._name(step)})")
                 self._line("ready.clear()")
+
+    def _loop_call(self, step: pl.While | pl.For) -> str:
+        """Return the source that runs a loop. One that only counts or tests, and cannot write, is a Python loop."""
+        name = self._name(step)
+        may_write = any(isinstance(part, pl.Run) for part in pl.parts_of(step.body))
+        if may_write or not (isinstance(step, pl.While) or isinstance(step.over, pl.Counting)):
+            one_round = Part(self._program, lambda writer: writer.one_round(step))
+            return f"call.iterate({name}, {self._name(one_round)}, may_write={may_write})"
+        whole = self._name(Part(self._program, lambda writer: writer.loop(step)))
+        return f"call.count({name}, {whole})" if isinstance(step, pl.For) else f"{whole}.run(call)"
 
     def _is_plain(self, place: pl.Place) -> bool:
         is_row = self._program.declared[place.slot].type.kind == ValueKind.RECORD
@@ -235,20 +245,20 @@ class _Writer:
             self._indented(block.body)
 
     def loop(self, step: pl.While | pl.For) -> None:
-        """Write a loop. `Call.iterate` provides the rounds of a FOR loop."""
+        """Write a whole loop. `Call.count` provides the numbers of a FOR loop."""
         self._loop = step
-        name = self._name(step)
         if isinstance(step, pl.While):
             self._line("while True:")
-            self._line(f" call.at = {name}")
+            self._line(f" call.at = {self._name(step)}")
             self._line(f" if not {self._condition(step.condition)}: break")
-        elif isinstance(step.over, pl.Counting):
-            self._line(f"for v[{step.places[0].slot}] in call.rounds:")
         else:
-            self._line("rounds = call.rounds")
-            self._line("while True:")
-            self._line(f" call.at = {name}")
-            self._line(" if next(rounds, True): break")
-            self._line(" ready.clear()")
+            self._line(f"for v[{step.places[0].slot}] in call.numbers:")
         self._line(f" call.step({len(step.body) + 1})")
         self._indented(step.body)
+
+    def one_round(self, step: pl.While | pl.For) -> None:
+        """Write one round of a loop, for `Call.iterate`."""
+        if isinstance(step, pl.While):
+            leave = pl.Jump(leaves=True, label="", condition=None)
+            self._line(f"if not {self._condition(step.condition)}: return {self._name(leave)}")
+        self.steps(step.body)

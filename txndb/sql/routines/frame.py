@@ -31,6 +31,7 @@ from txndb.sql.plan.logical import StatementKind
 from txndb.sql.plan.row_sources import RowSource
 from txndb.sql.routines.call_stack import CallStack
 from txndb.sql.routines.compiled import CompiledRoutine, Evaluator, PlannedStatement
+from txndb.sql.routines.dry_runs import NotedStatement
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries.streams import LockingStream
 from txndb.sql.session.statement_kinds import PLANNED
@@ -125,12 +126,21 @@ class Activation:
         rows = self.program.rows_in(sql)
         key = (sql, *[type(self.values[slot]) for slot in rows]) if rows else sql
         found = self.program.plans.get(key)
-        if found is None or not self.call_stack.is_current(found):
+        if found is None or not self._is_current(found):
             found = self.program.plans[key] = self.call_stack.plan(
                 replace(self._source(sql), for_cursor=for_cursor)
             )
         self.env.volatile_count += found.is_volatile
         return found
+
+    def _is_current(self, planned: PlannedStatement) -> bool:
+        """A plan that reads no table is checked only once in each statement of the client."""
+        if planned.evaluate is None:
+            return self.call_stack.is_current(planned)
+        checked = self.call_stack.checked()
+        if planned not in checked and self.call_stack.is_current(planned):
+            checked[planned] = True
+        return planned in checked
 
     # --- expressions
 
@@ -145,10 +155,8 @@ class Activation:
         if number not in loaded:
             assert program.code is not None
             loaded[number] = self._without_effects(*program.code.sites[number])
-        found: Evaluator | None = loaded[number]
-        if found is not None:
-            self.ready[number] = found
-        return found
+        self.ready |= loaded
+        return self.ready[number]
 
     def _without_effects(self, sql: pl.Sql, target: DeclaredType) -> Evaluator | None:
         if not isinstance(sql.node, ast.Query) or target.domain_id:
@@ -242,6 +250,9 @@ class Activation:
             return StatementOutcome(1, [planned.evaluate((), values, self.env)], planned.made)
         if found.locks:
             self._must_be_volatile(found.kind if found.kind != StatementKind.SELECT else "SELECT FOR UPDATE")
+        if (dry_run := self.call_stack.dry_run) is not None:
+            dry_run.note(NotedStatement(planned, tuple(values), self.program.reads_row_counts))
+            return StatementOutcome(1, [], None)
         if found.plan.cursor_locks:
             query = self.call_stack.open_locking(found, values)
             return StatementOutcome(0, [], planned.made, found.plan.row_sources, query)

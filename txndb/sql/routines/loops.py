@@ -1,10 +1,12 @@
-"""Iteration for FOR and FOREACH. Each generator assigns the next values to the loop variables, and yields."""
+"""What the loops of PL/pgSQL iterate over."""
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator, Sequence
-from contextlib import contextmanager
-from typing import Final
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from functools import partial
+from itertools import repeat
+from typing import Any, Final, NamedTuple
 
 from txndb.exceptions import sql_error
 from txndb.exceptions.sqlstate import SqlState
@@ -25,18 +27,34 @@ FIRST_PREFETCH_ROWS: Final = 10
 PREFETCH_ROWS: Final = 50
 
 
-def rounds_of(frame: Activation, step: pl.For) -> Generator[None, None, None]:
-    """Return a generator that yields once per iteration of a loop that does not count."""
+class Rounds(NamedTuple):
+    """The rounds of a loop."""
+
+    items: Iterable[Any]
+    begin: Callable[[Any], None]
+    """Assigns one of the items to the loop's variables."""
+    are_known: bool = True
+    """Whether items may be taken early. Those of a cursor may not, because fetching moves it and locks rows."""
+
+
+def rounds_of(frame: Activation, step: pl.While | pl.For) -> AbstractContextManager[Rounds]:
+    if isinstance(step, pl.While):
+        return nullcontext(Rounds(repeat(None), lambda _: None))
     match step.over:
+        case pl.Counting():
+            assign = partial(frame.values.__setitem__, step.places[0].slot)
+            return nullcontext(Rounds(numbers_of(frame, step.over), assign))
         case pl.Elements():
-            return _elements(frame, step.places, step.over)
+            return nullcontext(_elements(frame, step.places, step.over))
         case pl.Open():
             return _fetched(frame, step.places, step.over)
-    assert not isinstance(step.over, pl.Counting)
     outcome = frame.query(step.over, reader=Reader.LOOP)
     if outcome.locking_query is not None:
         return _locked_rows(frame, step.places, cursor_over(frame, outcome, scroll=False))
-    return _rows(frame, step.places, *outcome.result_set())
+    rows, made = outcome.result_set()
+    if not rows:
+        frame.assign_row(step.places, None, made)
+    return nullcontext(Rounds(rows, partial(frame.assign_row, step.places, made=made)))
 
 
 def _number(frame: Activation, sql: pl.Sql, what: str) -> int:
@@ -55,26 +73,19 @@ def numbers_of(frame: Activation, over: pl.Counting) -> range:
     return range(first, last - 1, -by) if over.reverse else range(first, last + 1, by)
 
 
-def _rows(
-    frame: Activation, places: Sequence[pl.Place], rows: Sequence[Row], made: type[Record]
-) -> Generator[None, None, None]:
-    if not rows:
-        frame.assign_row(places, None, made)
-    for row in rows:
-        frame.assign_row(places, row, made)
-        yield
-
-
-def _locked_rows(
-    frame: Activation, places: Sequence[pl.Place], cursor: Cursor
-) -> Generator[None, None, None]:
+@contextmanager
+def _locked_rows(frame: Activation, places: Sequence[pl.Place], cursor: Cursor) -> Iterator[Rounds]:
     """Loop over a query with a locking clause. Like PostgreSQL, this fetches some rows ahead unless it may commit."""
     made = row_class(cursor)
-    count = 1 if frame.may_commit else FIRST_PREFETCH_ROWS
-    with _looping_over(frame, cursor):
+
+    def fetch() -> Iterator[Row]:
+        count = 1 if frame.may_commit else FIRST_PREFETCH_ROWS
         while rows := wait(cursor.fetch(ast.FetchCursor("", "FORWARD", count))):
-            yield from _rows(frame, places, rows, made)
+            yield from rows
             count = 1 if frame.may_commit else PREFETCH_ROWS
+
+    with _looping_over(frame, cursor):
+        yield Rounds(fetch(), partial(frame.assign_row, places, made=made), are_known=False)
     if not cursor.read_count:
         frame.assign_row(places, None, made)
 
@@ -90,24 +101,26 @@ def _looping_over(frame: Activation, cursor: Cursor) -> Iterator[None]:
             cursor.stream.stop_watching()
 
 
-def _fetched(frame: Activation, places: Sequence[pl.Place], over: pl.Open) -> Generator[None, None, None]:
+@contextmanager
+def _fetched(frame: Activation, places: Sequence[pl.Place], over: pl.Open) -> Iterator[Rounds]:
+    def fetch() -> Iterator[Row]:
+        while rows := wait(cursor.fetch(ast.FetchCursor(""))):
+            yield rows[0]
+
+    frame.call_stack.require_real_run()
     earlier_name = frame.values[over.slot]
     open_cursor(frame, over)
     cursor = cursor_of(frame, over.slot)
     try:
         with _looping_over(frame, cursor):
-            while rows := wait(cursor.fetch(ast.FetchCursor(""))):
-                frame.assign_row(places, rows[0], row_class(cursor))
-                yield
+            yield Rounds(fetch(), partial(frame.assign_row, places, made=row_class(cursor)), are_known=False)
     finally:
         frame.call_stack.session.queries.cursors.pop(frame.values[over.slot], None)
         frame.values[over.slot] = earlier_name
         frame.open_cursor_slots -= {over.slot}
 
 
-def _elements(
-    frame: Activation, places: Sequence[pl.Place], over: pl.Elements
-) -> Generator[None, None, None]:
+def _elements(frame: Activation, places: Sequence[pl.Place], over: pl.Elements) -> Rounds:
     array, type_ = frame.evaluate(over.array)
     if array is None:
         raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "FOREACH expression must not be null")
@@ -130,11 +143,13 @@ def _elements(
     items = [array] if array else []
     for _ in range(dimensions - over.dimensions):
         items = [inner for item in items for inner in item]
-    for item in items:
+
+    def begin(item: Any) -> None:
         if len(places) == 1:
             frame.assign(places[0], item, type_ if over.dimensions else element)
         elif element.kind == ValueKind.RECORD:
             frame.assign_row(places, item, Record if item is None else type(item))
         else:
             raise sql_error(SqlState.DATATYPE_MISMATCH, "cannot assign non-composite value to a row variable")
-        yield
+
+    return Rounds(items, begin)

@@ -6,7 +6,7 @@ Each session has one `Routines` object, available as `env.routines`.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Coroutine, Sequence
-from contextlib import nullcontext
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar, cast
 
@@ -21,9 +21,11 @@ from txndb.sql.bridge import bridged, is_bridged, on_new_stack, wait
 from txndb.sql.catalog.acl.lists import EXECUTE
 from txndb.sql.catalog.descriptors import ArgumentDesc, FunctionDesc, TableDesc, TriggerDesc
 from txndb.sql.catalog.rowtypes import row_type_of, use_type
-from txndb.sql.executor.codegen import Codegen, Row, row_condition
+from txndb.sql.executor.codegen import SHARED_CALLS_MIN, Codegen, Row, row_condition
 from txndb.sql.executor.context import ExecContext, WriteWatcher
 from txndb.sql.executor.executable import Executable
+from txndb.sql.executor.operators.apply import memo_key
+from txndb.sql.executor.routine_runtime import Checkpoint, NeedsRealRunError
 from txndb.sql.executor.trigger_events import TriggerEvent
 from txndb.sql.optimizer.routine_bodies import bind_body, bind_when, check_language, located_in
 from txndb.sql.parse import ast
@@ -34,9 +36,11 @@ from txndb.sql.routines.built_in_triggers import fire_built_in
 from txndb.sql.routines.call_stack import STEPS_OF_SQL, CallStack, RunningStatement
 from txndb.sql.routines.compiled import CompiledRoutine
 from txndb.sql.routines.frame import Activation, run_sql_function
+from txndb.sql.routines.shared_calls import Results, SharedCalls, run_together
+from txndb.sql.routines.shared_rounds import SharedRounds
 from txndb.sql.routines.shared_snapshot import SharedSnapshot
 from txndb.sql.routines.statements import Call
-from txndb.sql.routines.subqueries import BuiltSubqueries, build_subquery
+from txndb.sql.routines.subqueries import BuiltSubqueries
 from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
@@ -67,6 +71,7 @@ class Routines:
         self._context = session.context
         self._subqueries = session.context.services.shared(BuiltSubqueries)
         self.trigger_depth = 0
+        self._shared: SharedCalls | None = None
 
     # --- statements
 
@@ -91,7 +96,7 @@ class Routines:
         if snapshot is None or snapshot.view is not x.view:
             call_stack.snapshot = SharedSnapshot(x.view, block, may_restart=x.work.may_restart)
         x.work.watchers = self.watchers
-        call_stack.running.append(RunningStatement(x, relations, {}))
+        call_stack.running.append(RunningStatement(x, relations, {}, set()))
         try:
             return await bridged(work())
         finally:
@@ -106,15 +111,14 @@ class Routines:
 
     def subquery(self, query: InlineQuery, params: Sequence[Datum], outer: tuple[Datum, ...]) -> Datum:
         """Run a subquery that is inlined in an expression, and return its value."""
-        x, _, known = self._running()
+        self.call_stack.require_real_run()
+        x, _, known, _ = self._running()
         count = len(query.param_types)
-        built = self._subqueries.get(query)
-        if built is None or not built.inputs.unchanged_in(x.catalog):
-            built = self._subqueries[query] = build_subquery(query, x, outer_count=len(params) - count)
+        operator = self._subqueries.operator_for(query, x, outer_count=len(params) - count)
         key = (query, repr(params[count:]))
         if outer or key not in known:
             self.call_stack.step(STEPS_OF_SQL)
-            known[key] = wait(built.operator.run_once(x.with_params(params), outer))
+            known[key] = wait(operator.run_once(x.with_params(params), outer))
         return known[key]
 
     def _running(self) -> RunningStatement:
@@ -147,7 +151,29 @@ class Routines:
         may_commit: bool = False,
     ) -> Datum:
         """Call a function with these argument values, and return its result."""
+        call_stack = self.call_stack
         self._running()
+        if call.is_lookup and (shared := self._shared) is not None and shared.depth == len(call_stack.places):
+            if shared.is_noting:
+                shared.note(call, tuple(values))
+                return None
+            key = memo_key(tuple(values), forms=True)
+            if key in (results := shared.results.get(call, {})):
+                return results[key]
+        checked = call_stack.checked()
+        key = call, firing and firing.trigger.id
+        if (program := checked.get(key)) is not None:
+            return self._call(program, values, firing, may_commit=may_commit)
+        function = self._permitted_function(call, firing)
+        if function.security == "invoker" and not function.settings:
+            program = checked[key] = self._program(call, firing and firing.trigger)
+            return self._call(program, values, firing, may_commit=may_commit)
+        with call_stack.within(function):
+            return self._call(
+                self._program(call, firing and firing.trigger), values, firing, may_commit=False
+            )
+
+    def _permitted_function(self, call: RoutineCall, firing: TriggerEvent | None) -> FunctionDesc:
         function = self.call_stack.cached(
             ("function", call.function_id), lambda st: _function(st, call.function_id)
         )
@@ -155,30 +181,53 @@ class Routines:
             raise FeatureNotSupportedError("trigger functions can only be called as triggers")
         if firing is None:
             self._context.functions.must_have(function, EXECUTE)
-        if function.security == "invoker":
-            return self._call(function, call, values, firing, may_commit)
-        with self._context.identity.acting_as(None, function.owner_id):
-            return self._call(function, call, values, firing, False)
+        return function
 
     def _call(
         self,
-        function: FunctionDesc,
-        call: RoutineCall,
+        program: CompiledRoutine,
         values: Sequence[Datum],
         firing: TriggerEvent | None,
+        *,
         may_commit: bool,
     ) -> Datum:
-        settings = function.settings
-        with self.call_stack.settings(settings) if settings else nullcontext():
-            program = self._program(call, firing and firing.trigger)
-            may_commit = may_commit and not settings
-            frame = Activation(self.call_stack, program, may_commit=may_commit)
-            if firing is not None:
-                frame.values[1 : 1 + len(values)] = values
-            else:
-                for slot, value in zip(program.inputs, values, strict=True):
-                    frame.values[slot] = value
-            return self._run(frame)
+        frame = Activation(self.call_stack, program, may_commit=may_commit)
+        if firing is not None:
+            frame.values[1 : 1 + len(values)] = values
+        else:
+            for slot, value in zip(program.inputs, values, strict=True):
+                frame.values[slot] = value
+        return self._run(frame)
+
+    def sharing_calls(self, evaluate: Callable[[], T]) -> T:
+        """Evaluate an expression for a batch of rows. See `shared_calls`."""
+        call_stack = self.call_stack
+        if not (call_stack.running and call_stack.may_share):
+            return evaluate()
+        unshared = self._running().unshared_calls
+        outer = self._shared
+        shared = self._shared = SharedCalls(len(call_stack.places))
+        try:
+            with suppress(NeedsRealRunError):
+                call_stack.without_effects(evaluate)
+            shared.is_noting = False
+            for call, arguments in shared.arguments.items():
+                if len(arguments) >= SHARED_CALLS_MIN and call not in unshared:
+                    with suppress(NeedsRealRunError):
+                        shared.results[call] = call_stack.as_dry_run(
+                            None, partial(self._call_for_all, call, arguments)
+                        )
+                    if not shared.results.get(call):
+                        unshared.add(call)
+            return evaluate()
+        finally:
+            self._shared = outer
+
+    def _call_for_all(self, call: RoutineCall, arguments: dict[Any, Row]) -> Results:
+        with self.call_stack.within(function := self._permitted_function(call, None)):
+            frame = Activation(self.call_stack, self._program(call))
+            work = partial(run_together, frame, arguments)
+            return self._nested(work, lambda: f'SQL function "{function.name}"', steady=True)
 
     def query(self, sql: str) -> tuple[Sequence[SqlType], Sequence[Row]]:
         """Run a query for a stable built-in function. Return the types of its columns, and its rows."""
@@ -283,6 +332,12 @@ class Routines:
             return self.call(call, (*rows, trigger.name, timing, level, firing.event, *constants), firing)
         finally:
             self.trigger_depth -= 1
+
+    def run_rounds(
+        self, items: Sequence[T], play: Callable[[T], None], save: Callable[[], Checkpoint]
+    ) -> None:
+        """Call `play`, which fires triggers, for each item. See `shared_rounds`."""
+        SharedRounds[T, None](self.call_stack, play, save).run(items)
 
     def holds(self, firing: TriggerEvent) -> bool:
         """Whether a trigger's WHEN condition is true for this event."""

@@ -5,10 +5,9 @@ They are synchronous Python: where SQL has to wait, it waits in place (`sql.brid
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing
+from collections.abc import Sequence
 from functools import partial
-from typing import Final, NoReturn, Protocol, cast
+from typing import Any, Final, NoReturn, Protocol, cast
 
 from msgspec.structs import replace
 
@@ -17,6 +16,7 @@ from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.visibility import signature_of
 from txndb.sql.executor.executable import Executable
+from txndb.sql.executor.routine_runtime import Checkpoint
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import CallProcedure, Do
 from txndb.sql.parse.plpgsql import tree as pl
@@ -25,6 +25,7 @@ from txndb.sql.routines.control_flow import Leaving, Part
 from txndb.sql.routines.cursors import close_cursor, fetch_rows, open_cursor
 from txndb.sql.routines.frame import Activation
 from txndb.sql.routines.loops import numbers_of, rounds_of
+from txndb.sql.routines.shared_rounds import SharedRounds, one_by_one
 from txndb.sql.session.statement_kinds import PLANNED
 from txndb.sql.types.core import BOOL, INT8, OID, RECORD, TEXT, UNKNOWN, VOID
 from txndb.sql.types.nested.records import class_of, field_types, record_class
@@ -62,13 +63,13 @@ class Call:
         "_row_count",
         "at",
         "frame",
+        "numbers",
         "returned",
-        "rounds",
         "step",
     )
 
-    rounds: Iterable[object]
-    """The rounds of the FOR loop that is about to begin."""
+    numbers: range
+    """The values of the counting loop that is about to begin."""
 
     def __init__(self, frame: Activation, routine: pl.Routine) -> None:
         self.frame = frame
@@ -155,29 +156,53 @@ class Call:
 
     # --- loops
 
-    def iterate(self, step: pl.For, run: Callable[[Call], Leaving]) -> Leaving:
-        """Run a FOR loop, and set FOUND to whether its body has run."""
-        frame = self.frame
-        if isinstance(step.over, pl.Counting):
-            self.rounds = numbers_of(frame, step.over)
-            any_round = bool(self.rounds)
-            frame.ready.clear()
-            leaving = run(self)
-        else:
-            any_round = False
-
-            def noting(rounds: Iterator[None]) -> Iterator[None]:
-                nonlocal any_round
-                for _ in rounds:
-                    any_round = True
-                    yield
-
-            with closing(rounds_of(frame, step)) as rounds:
-                self.rounds = noting(rounds)
-                leaving = run(self)
-            frame.ready.clear()
-        frame.set_found(any_round)
+    def count(self, step: pl.For, loop: Part) -> Leaving:
+        """Run a FOR loop over integers that is one function, and set FOUND to whether its body has run."""
+        assert isinstance(step.over, pl.Counting)
+        numbers = self.numbers = numbers_of(self.frame, step.over)
+        self.frame.ready.clear()
+        leaving = loop.run(self)
+        self.frame.set_found(bool(numbers))
         return leaving
+
+    def iterate(self, step: pl.While | pl.For, one_round: Part, *, may_write: bool) -> Leaving:
+        """Run a loop round by round. A FOR loop sets FOUND to whether its body has run."""
+        frame = self.frame
+        labels = ("", step.label)
+        any_round = False
+
+        def play(item: Any) -> Leaving:
+            nonlocal any_round
+            any_round = True
+            self.at = step
+            rounds.begin(item)
+            frame.ready.clear()
+            leaving = one_round.run(self)
+            self.at = step
+            is_next = type(leaving) is pl.Jump and not leaving.leaves and leaving.label in labels
+            return None if is_next else leaving
+
+        leaving: Leaving
+        with rounds_of(frame, step) as rounds:
+            if may_write and rounds.are_known:
+                leaving = SharedRounds[Any, pl.Jump | pl.Return](
+                    self._call_stack, play, self._checkpoint
+                ).run(rounds.items)
+            else:
+                leaving = cast(Leaving, one_by_one(rounds.items, play))
+        frame.ready.clear()
+        if isinstance(step, pl.For):
+            frame.set_found(any_round)
+        return None if type(leaving) is pl.Jump and leaving.label in labels else leaving
+
+    def _checkpoint(self) -> Checkpoint:
+        frame = self.frame
+        saved = frame.values.copy(), frame.open_cursor_slots, self._row_count, self.returned
+
+        def restore() -> None:
+            frame.values[:], frame.open_cursor_slots, self._row_count, self.returned = saved
+
+        return restore
 
     def _holds(self, condition: pl.Sql) -> bool:
         return self.frame.value(condition, BOOL) is True

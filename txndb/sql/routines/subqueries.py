@@ -31,16 +31,22 @@ class BuiltSubqueries(WeakKeyDictionary[InlineQuery, BuiltSubquery]):
     subquery.
     """
 
+    def operator_for(self, query: InlineQuery, x: ExecContext, *, outer_count: int) -> Apply:
+        """Return a subquery's operator. `outer_count` parameters hold columns of enclosing queries."""
+        built = self.get(query)
+        if built is None or not built.inputs.unchanged_in(x.catalog):
+            built = self[query] = _build(query, x, outer_count)
+        return built.operator
 
-def build_subquery(query: InlineQuery, x: ExecContext, *, outer_count: int) -> BuiltSubquery:
-    """Plan a subquery, and build its operator. `outer_count` parameters hold columns of enclosing queries."""
+
+def _build(query: InlineQuery, x: ExecContext, outer_count: int) -> BuiltSubquery:
     param_count = len(query.param_types)
     context = PlanContext(session_of(x.env).info, x.env, locking=x.locks_reads)
     context.settings = replace(context.settings, plan_cache_mode="force_generic_plan")
     context.outer_count = outer_count
     plan = PhysicalPlanner(context).plan(rewrite(query.plan, context.settings.disabled_rules))
     recording = x.catalog.recording(set())
-    rows = Builder(recording, param_count).root(plan)
+    rows = Builder(recording, param_count, is_correlated=bool(query.outer)).root(plan)
     slots = [param_count + param - OUTER_PARAM for param in query.outer]
     operator = Apply(rows, rows, query.kind, None, slots, plan.width, forms=False, reruns=False)
     return BuiltSubquery(operator, CacheInputs(recording))

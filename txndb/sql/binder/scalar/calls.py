@@ -236,7 +236,9 @@ def _call(
         for a in function.arguments
     )
     function_version = stored_version(st).major if st.binds_definition or function.is_immutable else 0
-    routine = RoutineCall(function.id, types, result, written, inherited, function_version)
+    is_stable_sql = function.language == "sql" and function.effective_volatility == "s"
+    is_lookup = is_stable_sql and not (function.returns_set or function_version)
+    routine = RoutineCall(function.id, types, result, written, inherited, function_version, is_lookup)
     schema = st.catalog.by_id(function.schema_id)
     name = f"{schema.name if schema else ''}.{function.name}"
     return Call(

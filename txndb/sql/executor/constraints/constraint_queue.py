@@ -13,6 +13,8 @@ To save requests and scans, the queue is read in windows, and each window is cut
 | changes that cause no writes | They are checked as sets. After a violation they run row by row, to find the first. |
 | deletes from one table, whose order cannot be observed | Each action handles all of them at once. |
 | anything else | It runs row by row, with the locks and the children that a `Lookahead` has fetched together. |
+
+The writes of triggers share their requests where that cannot be observed (`routines.shared_rounds`).
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ from itertools import groupby, islice
 from typing import Final, cast
 
 from txndb.exceptions import SqlError
+from txndb.sql.bridge import wait
 from txndb.sql.executor.constraints.foreign_keys import RemovedKeys
 from txndb.sql.executor.constraints.lookahead import (
     NO_LOOKAHEAD,
@@ -36,7 +39,7 @@ from txndb.sql.executor.constraints.referential_actions import lock_removed_keys
 from txndb.sql.executor.constraints.table_steps import KeySource, TableSteps
 from txndb.sql.executor.context import ExecContext, QueueEntry, RowChanges
 from txndb.sql.executor.deferred import PendingCheck
-from txndb.sql.executor.routine_runtime import routines_of
+from txndb.sql.executor.routine_runtime import Checkpoint, routines_of
 from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.trigger_events import TriggerEvent
 from txndb.sql.executor.triggers import fire_queued
@@ -137,17 +140,32 @@ class _QueueRun:
         x = self._x
         changes = [entry for entry in entries if isinstance(entry, RowChanges)]
         async with looking_ahead([] if _is_one_row(changes) else changes, self._steps, x) as lookahead:
+            if len(entries) > len(changes) + 1:
+                routines_of(x.env).run_rounds(
+                    entries, lambda entry: wait(self._run_entry(entry, lookahead)), self._checkpoint
+                )
+                return
             for entry in entries:
-                if isinstance(entry, TriggerEvent):
-                    await fire_queued(entry, x)
-                    await x.yield_to_loop(ROW_WORK)
-                    continue
-                table, old, new, is_replica, below = entry
-                for at in range(len(old or new)):
-                    await self._run_row(
-                        RowChanges(table, old[at : at + 1], new[at : at + 1], is_replica, below), lookahead
-                    )
-                    await x.yield_to_loop(ROW_WORK)
+                await self._run_entry(entry, lookahead)
+
+    def _checkpoint(self) -> Checkpoint:
+        return partial(self._postponed.truncate, len(self._postponed))
+
+    async def _run_entry(self, entry: QueueEntry, lookahead: Lookahead) -> None:
+        x = self._x
+        if isinstance(entry, TriggerEvent):
+            await fire_queued(entry, x)
+            await x.yield_to_loop(ROW_WORK)
+            return
+        table, old, new, is_replica, below = entry
+        # A row's own checks may precede the statements of a dry run, which cannot make a passing check fail.
+        if old and x.env.routines is not None and self._steps.incoming_keys(entry):
+            routines_of(x.env).call_stack.require_real_run()
+        for at in range(len(old or new)):
+            await self._run_row(
+                RowChanges(table, old[at : at + 1], new[at : at + 1], is_replica, below), lookahead
+            )
+            await x.yield_to_loop(ROW_WORK)
 
     async def _run_row(self, change: RowChanges, lookahead: Lookahead) -> None:
         """Run the steps of one row."""

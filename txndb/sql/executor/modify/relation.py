@@ -15,20 +15,22 @@ from txndb.sql.executor.codegen import Codegen, Row, batch_assign, row_condition
 from txndb.sql.executor.context import Bindings, ExecContext
 from txndb.sql.executor.exclusion import Exclusion
 from txndb.sql.executor.operators.base import Rows
+from txndb.sql.executor.sequences.demand import is_other_effect
 from txndb.sql.executor.table import IndexCodec, table_codec
 from txndb.sql.executor.writes.absent_keys import KeysByRow, lock_absent_keys
 from txndb.sql.executor.writes.writer import (
     Constraints,
     RowWriter,
     check_moves,
-    in_turns,
     read_index_values,
     replace_rows,
     txn_of,
     unique_violation,
     write_row,
 )
+from txndb.sql.plan.expr import Call, Expr, walk
 from txndb.sql.plan.physical import ConflictClause, DeletePlan, InsertPlan, ModifyPlan
+from txndb.sql.plan.routine_call import RoutineCall
 from txndb.txn.api import Lock, Txn
 from txndb.txn.buffer.key_set import KeySet
 
@@ -51,6 +53,15 @@ def _checked_children(catalog: Catalog, plan: ModifyPlan) -> list[int]:
     ]
 
 
+def may_see_rows(exprs: Iterable[Expr]) -> bool:
+    """Whether expressions call a routine, a subquery or a function with effects, other than a sequence's."""
+    return any(
+        isinstance(part, Call) and (isinstance(part.fn, RoutineCall) or is_other_effect(part))
+        for expr in exprs
+        for part in walk(expr)
+    )
+
+
 class ResultRelation:
     """A table or view that a statement writes to, with its compiled constraints and its row writer.
 
@@ -68,6 +79,7 @@ class ResultRelation:
         self.is_view = isinstance(builder.catalog.descriptors.get(plan.table.id), ViewDesc)
         checks, generated = ((), ()) if isinstance(plan, DeletePlan) else (plan.checks, plan.generated)
         self.constraints = Constraints(self.codec, plan.layout, checks, builder.param_count, generated)
+        self.checks_may_see_rows = may_see_rows(expr for _, expr in (*checks, *generated))
         self.writer = RowWriter(
             builder.catalog, self.codec, [position for position, _ in generated], builder.parents_of
         )
@@ -168,8 +180,7 @@ class ResultRelation:
         time.
         """
         if len(rows) > 1 and self.unique:
-            async for piece in in_turns(len(rows)):
-                await self._lock_unique_keys(rows[piece.start : piece.stop], self.unique, txn_of(x), conflict)
+            await self._lock_unique_keys(rows, self.unique, txn_of(x), conflict)
 
     async def _lock_unique_keys(
         self, rows: Rows, indexes: Sequence[IndexCodec], txn: Txn, conflict: OnConflict | None

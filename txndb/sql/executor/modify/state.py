@@ -3,6 +3,9 @@
 Each row is computed, passed to the BEFORE triggers, checked and written before the next, which may depend on it. The
 statement reads its tables as they were when it began (`statement_snapshot`).
 
+While no later row can tell, checked rows are *held*, and then written together. BEFORE triggers run as dry runs
+meanwhile. If one needs a real run, or any row fails, the held rows are written first.
+
 In a hierarchy, the named table fires its statement triggers and each child its row triggers. A row that leaves its
 partition is deleted there and inserted elsewhere, but for foreign keys to the named table it counts as updated.
 
@@ -12,11 +15,13 @@ the statement has itself modified is skipped; one that its triggers or functions
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from itertools import takewhile
-from typing import Final
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from itertools import groupby, takewhile, zip_longest
+from typing import Final, NamedTuple
 
-from txndb.exceptions import FeatureNotSupportedError, SqlError, sql_error
+from txndb.exceptions import FeatureNotSupportedError, SessionTimeoutError, SqlError, sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.inheritance import ancestors_of
 from txndb.sql.executor.codegen import Row
@@ -24,12 +29,16 @@ from txndb.sql.executor.context import ExecContext, RowChanges
 from txndb.sql.executor.modify.relation import ResultRelation, affected_twice
 from txndb.sql.executor.modify.statement import EVENTS, CompiledDml, DmlResult
 from txndb.sql.executor.operators.base import Rows
+from txndb.sql.executor.routine_runtime import NeedsRealRunError, routines_of
+from txndb.sql.executor.spill.sizes import BATCH_BYTES, value_bytes
 from txndb.sql.executor.statement_snapshot import WrittenRows
 from txndb.sql.executor.triggers import Triggers
 from txndb.sql.executor.writes.writer import is_referenced, txn_of
+from txndb.txn.locked_values import READ_KEYS_MAX
 
 ROW_WORK: Final = 32
 """The cost of modifying one row, counted in rows of an ordinary operator. It determines how often to yield."""
+HELD_ROWS_MAX: Final = 512
 
 
 class RelationState:
@@ -39,6 +48,9 @@ class RelationState:
         self.relation = relation
         self.triggers = triggers
         self._written = written
+        self.may_hold_rows = not relation.checks_may_see_rows and not any(
+            one.has_calling_conditions for one in triggers.values()
+        )
 
     def is_own(self, row: Row) -> bool:
         """Return whether this statement has already written a row with the same primary key as `row`."""
@@ -53,32 +65,47 @@ class RelationState:
         return bool(written) and await x.view.get(list(written)) != list(written.values())
 
     async def insert(self, row: Row, x: ExecContext) -> None:
-        self.triggers["INSERT"].early_after(None, row)
-        if not self.relation.is_view:
-            await self.relation.writer.insert([row], x)
-        self.triggers["INSERT"].after(None, row)
+        await self.write("INSERT", [], [row], x)
 
     async def update(self, old: Row, new: Row, x: ExecContext) -> None:
-        self.triggers["UPDATE"].early_after(old, new)
-        if not self.relation.is_view:
-            self._check_unmodified(old, "updated", x)
-            await self.relation.writer.replace([old], [new], x)
-        self.triggers["UPDATE"].after(old, new)
+        self.check_unmodified(old, "updated", x)
+        await self.write("UPDATE", [old], [new], x)
 
     async def delete(self, old: Row, x: ExecContext, *, below: int = 0) -> bool:
         """Delete a row, unless a BEFORE trigger skips it; return whether it was deleted."""
         if self.triggers["DELETE"].before(old, None) is None:
             return False
-        self.triggers["DELETE"].early_after(old, None)
-        if not self.relation.is_view:
-            self._check_unmodified(old, "deleted", x)
-            await self.relation.writer.delete([old], x, below=below)
-        self.triggers["DELETE"].after(old, None)
+        self.check_unmodified(old, "deleted", x)
+        await self.write("DELETE", [old], [], x, below=below)
         return True
 
-    def _check_unmodified(self, old: Row, verb: str, x: ExecContext) -> None:
+    async def write(self, event: str, old: Rows, new: Rows, x: ExecContext, *, below: int = 0) -> None:
+        """Write rows, and queue their checks and AFTER triggers. `below` is the field of `RowChanges`."""
+        triggers = self.triggers[event]
+        writer = self.relation.writer
+
+        def queue(x: ExecContext, stored_old: Rows, stored_new: Rows) -> None:
+            is_interleaved = triggers.has_after_rows and writer.has_after_checks
+            if not (is_interleaved or self.relation.is_view):
+                writer.queue_after_checks(x, stored_old, stored_new, below)
+            for at, (before, after) in enumerate(zip_longest(old, new)):
+                triggers.early_after(before, after)
+                if is_interleaved:
+                    writer.queue_after_checks(x, stored_old[at : at + 1], stored_new[at : at + 1], below)
+                triggers.after(before, after)
+
+        if self.relation.is_view:
+            queue(x, old, new)
+        elif event == "INSERT":
+            await writer.insert(new, x, queue=queue)
+        elif event == "UPDATE":
+            await writer.replace(old, new, x, queue=queue)
+        else:
+            await writer.delete(old, x, queue=queue)
+
+    def check_unmodified(self, old: Row, verb: str, x: ExecContext) -> None:
         codec = self.relation.codec
-        if codec.table.id not in self._written.tables:
+        if self.relation.is_view or codec.table.id not in self._written.tables:
             return
         for now in txn_of(x).buffered([codec.key_of(old)]).values():
             if now is None or codec.encode(codec.decode(now)) != codec.encode(old):
@@ -92,6 +119,23 @@ def modified_by_trigger(verb: str) -> SqlError:
         f"tuple to be {verb} was already modified by an operation triggered by the current command",
         hint="Change other rows in an AFTER trigger.",
     )
+
+
+class _Change(NamedTuple):
+    """A checked row that is ready to be written."""
+
+    state: RelationState
+    event: str
+    old: Row | None
+    new: Row | None
+    reported: tuple[Row | None, Row | None]
+    """The old and the new row for `_finish_row`."""
+    number: int
+    """The position of its input row in the batch."""
+
+
+def _kind_of(change: _Change) -> tuple[RelationState, str]:
+    return change.state, change.event
 
 
 class ModifyState:
@@ -108,6 +152,16 @@ class ModifyState:
         }
         self._states = {dml.target: RelationState(dml.target, self._triggers, written)} if is_plain else {}
         self._result = DmlResult(dml, x)
+        self._may_hold = dml.may_hold_rows and routines_of(x.env).call_stack.may_share
+        self._held: list[_Change] = []
+        self._held_keys: set[bytes] = set()
+        self._held_bytes = 0
+        self._is_mixed = False
+        """Whether the held rows differ in their tables or events."""
+        self._number = 0
+        """The position in its batch of the input row that is being processed, or whose write has failed."""
+        self._rows_ahead = max(1, READ_KEYS_MAX // max(1, len(dml.target.unique)))
+        """For how many new rows the keys are locked together. The transaction forgets the values of a larger read."""
         for triggers in self._triggers.values():
             triggers.begin()
 
@@ -122,45 +176,123 @@ class ModifyState:
 
     async def insert_rows(self, rows: Rows) -> None:
         """Insert a batch of the input rows of an INSERT or COPY, one row at a time."""
+        locked_count = 0
+        try:
+            async with self._holding_rows():
+                for at, row in enumerate(rows):
+                    self._number = at
+                    if at >= locked_count and not self._may_hold:
+                        locked_count = at + self._rows_ahead
+                        await self._lock_new_keys(rows[at:locked_count])
+                    await self._x.yield_to_loop(ROW_WORK)
+                    await self._insert(row)
+        except SqlError as error:
+            error.row = self._number
+            raise
+
+    async def _lock_new_keys(self, rows: Rows) -> None:
         x = self._x
         router = self._dml.router
         if router is None:
             await self._dml.target.lock_new_keys(rows, x, self._dml.conflict)
-        else:
-            for child, numbers in (await router.route_batch(rows, x))[0].items():
-                child_rows = await child.from_root([rows[at] for at in numbers], x)
-                await child.lock_new_keys(child_rows, x, self._dml.conflict)
-        for at, row in enumerate(rows):
-            await x.yield_to_loop(ROW_WORK)
-            try:
-                await self._insert(row)
-            except SqlError as error:
-                error.row = at
-                raise
+            return
+        for child, numbers in (await router.route_batch(rows, x))[0].items():
+            child_rows = await child.from_root([rows[at] for at in numbers], x)
+            await child.lock_new_keys(child_rows, x, self._dml.conflict)
 
     async def modify_rows(self, rows: Rows) -> None:
         """Process a batch of the input of an UPDATE, DELETE or MERGE."""
+        async with self._holding_rows():
+            for row in rows:
+                await self._x.yield_to_loop(ROW_WORK)
+                await self._modify(row)
+
+    async def _modify(self, row: Row) -> None:
         x = self._x
         dml = self._dml
-        for row in rows:
-            await x.yield_to_loop(ROW_WORK)
-            action = next(
-                (a for a in dml.actions if a.applies is None or a.applies(row, x.params, x.env)), None
-            )
-            if action is None or not action.event:
-                continue
-            if action.event == "INSERT":
-                await self._insert(action.new_row(row, x), joined=row[dml.width :])
-                continue
-            relation, old = dml.locate(row)
-            state = self._state(relation)
-            if state.is_own(old):
+        for action in dml.actions:
+            if action.applies is None or action.applies(row, x.params, x.env):
+                break
+        else:
+            return
+        if not action.event:
+            return
+        if action.event == "INSERT":
+            await self._insert(action.new_row(row, x), joined=row[dml.width :])
+            return
+        relation, old = dml.locate(row)
+        state = self._state(relation)
+        if not relation.is_view:
+            key = relation.codec.key_of(old)
+            if key in self._held_keys or self._written.is_own(key):
                 if dml.is_merge:
                     raise affected_twice("MERGE")
-            elif action.event == "UPDATE":
-                await self._update(state, old, row, action.new_row(row, x))
-            elif await state.delete(old, x):
-                self._finish_row("DELETE", row, None)
+                return
+        if action.event == "UPDATE":
+            await self._update(state, old, row, action.new_row(row, x))
+        elif await self._before(state, "DELETE", old, None) is not None:
+            state.check_unmodified(old, "deleted", x)
+            await self._write(_Change(state, "DELETE", old, None, (row, None), self._number))
+
+    # --- held rows
+
+    @asynccontextmanager
+    async def _holding_rows(self) -> AsyncIterator[None]:
+        """Write the held rows at the end of the block, and before a later row's error, which theirs would precede."""
+        try:
+            yield
+        except (SqlError, FeatureNotSupportedError) as error:
+            if not isinstance(error, SessionTimeoutError):
+                await self._write_held()
+            raise
+        await self._write_held()
+
+    async def _before(self, state: RelationState, event: str, old: Row | None, new: Row | None) -> Row | None:
+        """Fire a row's BEFORE triggers."""
+        triggers = state.triggers[event]
+        if self._may_hold and state.may_hold_rows:
+            if not (self._held and triggers.before_rows):
+                return triggers.before(old, new)
+            with suppress(NeedsRealRunError):
+                return routines_of(self._x.env).call_stack.without_effects(partial(triggers.before, old, new))
+        self._may_hold = False
+        await self._write_held()
+        return triggers.before(old, new)
+
+    async def _write(self, change: _Change) -> None:
+        """Hold a row, or write it with those that are held."""
+        held = self._held
+        held.append(change)
+        if self._may_hold:
+            self._held_bytes += value_bytes(change.new)
+            self._is_mixed |= _kind_of(change) != _kind_of(held[0])
+            if change.old is not None:
+                self._held_keys.add(change.state.relation.codec.key_of(change.old))
+            most = self._rows_ahead if self._is_mixed else HELD_ROWS_MAX
+            if len(held) < most and self._held_bytes < BATCH_BYTES:
+                return
+        await self._write_held()
+
+    async def _write_held(self) -> None:
+        x = self._x
+        held, is_mixed = self._held, self._is_mixed
+        self._held, self._held_keys, self._held_bytes, self._is_mixed = [], set(), 0, False
+        for state in dict.fromkeys(change.state for change in held) if is_mixed else ():
+            new = [one.new for one in held if one.state is state and one.old is None and one.new is not None]
+            await state.relation.lock_new_keys(new, x, None)
+        for (state, event), alike in groupby(held, key=_kind_of):
+            changes = list(alike)
+            old = [change.old for change in changes if change.old is not None]
+            try:
+                await state.write(event, old, [change.new for change in changes if change.new is not None], x)
+            except SqlError as error:
+                self._number = changes[error.row or 0].number
+                error.row = None
+                raise
+            for change in changes:
+                self._finish_row(event, *change.reported)
+
+    # --- single rows
 
     async def _prepare_insert(self, row: Row, event: str) -> tuple[RelationState, Row | None]:
         """Route a new row, fire its BEFORE triggers and check it. The row is None if a trigger skips it."""
@@ -168,11 +300,11 @@ class ModifyState:
         router = self._dml.router
         relation = self._dml.target if router is None else router.route(row, x)
         state = self._state(relation)
-        (stored,) = await relation.from_root([row], x)
-        triggers = state.triggers["INSERT"]
-        new = triggers.before(None, stored)
+        (stored,) = [row] if router is None else await relation.from_root([row], x)
+        new = await self._before(state, "INSERT", None, stored)
         if new is None:
             return state, None
+        triggers = state.triggers["INSERT"]
         if any(trigger.parent_id for trigger in triggers.before_rows) and not relation.accepts(new, x):
             raise FeatureNotSupportedError("a BEFORE INSERT trigger cannot move a row to another partition")
         return state, await relation.complete(new, x, event)
@@ -186,8 +318,8 @@ class ModifyState:
             return
         relation = state.relation
         if conflict is None or (existing := await relation.find_conflict(new, x, conflict)) is None:
-            await state.insert(new, x)
-            self._finish_row("INSERT", None, relation.to_root(new) + joined)
+            reported = None, relation.to_root(new) + joined
+            await self._write(_Change(state, "INSERT", None, new, reported, self._number))
         elif conflict.assigned:
             read = relation.to_root(existing)
             is_affected = state.is_own(existing) or await state.was_changed_by_routine(existing, x)
@@ -203,14 +335,17 @@ class ModifyState:
         x = self._x
         dml = self._dml
         relation = state.relation
-        new = state.triggers["UPDATE"].before(old, relation.updated(old, values, dml.assigned))
+        new = await self._before(state, "UPDATE", old, relation.updated(old, values, dml.assigned))
         if new is None:
             return
         if relation.accepts(new, x):
             new = await relation.complete(new, x, "UPDATE")
-            await state.update(old, new, x)
-        else:
-            state, new = await self._move(state, old, new)
+            state.check_unmodified(old, "updated", x)
+            reported = read, relation.to_root(new) + read[dml.width :]
+            await self._write(_Change(state, "UPDATE", old, new, reported, self._number))
+            return
+        await self._write_held()
+        state, new = await self._move(state, old, new)
         if new is not None:
             self._finish_row("UPDATE", read, state.relation.to_root(new) + read[dml.width :])
 

@@ -9,7 +9,7 @@ from typing import Final
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import Codegen, Row, Rows, bounded_assign, bounded_project, row_condition
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.modify.relation import OnConflict, ResultRelation
+from txndb.sql.executor.modify.relation import OnConflict, ResultRelation, may_see_rows
 from txndb.sql.executor.modify.routing import TupleRouter
 from txndb.sql.executor.spill.stores import ResultRows
 from txndb.sql.plan.physical import (
@@ -32,6 +32,7 @@ class RowAction:
 
     def __init__(self, builder: Builder, source: Physical, action: MergeAction, width: int) -> None:
         self.event = action.event
+        self.exprs = (*action.conditions, *(expr for _, expr in action.values))
         self.applies = row_condition(builder.gen(source), action.conditions) if action.conditions else None
         if action.event in ("INSERT", "UPDATE"):
             self.assign = bounded_assign(builder.gen(source), action.values, width)
@@ -82,6 +83,7 @@ class CompiledDml:
         layout = plan.layout if isinstance(plan, InsertPlan) else plan.input.layout
         if isinstance(plan, InsertPlan) and plan.conflict is not None:
             layout = layout | {plan.conflict.was_updated_id: self.width}
+        self._late_exprs = (*(test for _, test in views), *(plan.returning or ()))
         self.returns_changes = plan.change_layout is not None
         if plan.change_layout is not None:
             prefix_width = 1 + 2 * (1 + self.width)
@@ -89,6 +91,12 @@ class CompiledDml:
         self.returning = (
             None if plan.returning is None else bounded_project(Codegen(layout, params), plan.returning)
         )
+
+    @cached_property
+    def may_hold_rows(self) -> bool:
+        """Whether no clause can tell if the earlier rows have been written yet."""
+        exprs = [*self._late_exprs, *(expr for action in self.actions for expr in action.exprs)]
+        return self.conflict is None and not self.target.is_view and not may_see_rows(exprs)
 
     def matched_keys(self, rows: Rows) -> list[bytes]:
         """Return the primary keys of the target's rows in the input of MERGE. An unmatched source row has none."""

@@ -118,7 +118,7 @@ class Apply(Operator):
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         memo: dict[Any, Any] = {}
         if self.first is not None:
-            value = memo[_memo_key((), self.forms)] = await self.run_once(x, ())
+            value = memo[memo_key((), forms=self.forms)] = await self.run_once(x, ())
             x = x.with_outer((self.first,), (value,))
         keyed = self.keyed
         results = x.lasting_account() if self.kind in _SPILLING_KINDS else None
@@ -143,7 +143,7 @@ class Apply(Operator):
                         ready: dict[Any, Datum] = {}
                         if group_size > 1 and len(tokens) > 1:
                             new = {t: key for t, key in zip(tokens, keys[part], strict=True) if t not in memo}
-                            ready = await self._run_together(x, shared, new) if len(new) > 1 else {}
+                            ready = await self.run_together(x, shared, new) if len(new) > 1 else {}
                             shared_count += len(ready)
                             if len(new) > max(1, 2 * len(ready)):
                                 group_size = min(group_size, len(new)) // RUNS_SHRINKING
@@ -160,9 +160,9 @@ class Apply(Operator):
             with suppress(TypeError):
                 hash(tuple(keys))
                 return keys
-        return [_memo_key(key, self.forms) for key in keys]
+        return [memo_key(key, forms=self.forms) for key in keys]
 
-    async def _run_together(
+    async def run_together(
         self, x: ExecContext, account: MemoryAccount, keys: dict[Any, Row]
     ) -> dict[Any, Datum]:
         """Return the results of the runs that were not given up, by the tokens of their keys."""
@@ -363,7 +363,8 @@ def _is_data_error(error: SqlError) -> bool:
     return error.code[:2] in ("21", "22")
 
 
-def _memo_key(key: Row, forms: bool) -> Any:
+def memo_key(key: Row, *, forms: bool) -> Any:
+    """Return what a result for these values is cached under. With `forms`, 1.0 and 1.00 differ."""
     if forms:
         key = tuple([repr(v) if isinstance(v, float | Decimal | tuple) else v for v in key])
     try:

@@ -16,6 +16,7 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.scan import FIRST_ROWS, GET_BYTES, GET_KEYS_MAX, SpanScan, filter_tagged
 from txndb.sql.executor.runs import RUN_ROWS_MAX, Runs, give_up, hold_bytes, mapped
+from txndb.sql.executor.scans.bounds import BoundsCode
 from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.txn.api import Span
 
@@ -36,9 +37,9 @@ def probes_at_once(scan: SpanScan) -> int:
 
 async def find(scan: SpanScan, x: ExecContext, probes: Iterable[Probe], limit: int) -> Found:
     """Read up to `limit` entries of each span, or all if that is 0. The scan's filters get the parameters of `x`."""
-    bounds = scan.bounds
+    bounds = scan.bounds.for_many_probes(x)
     if not bounds.is_single:
-        return await _by_spans(scan, x, await _listed(scan, probes), limit)
+        return await _by_spans(scan, x, await _listed(bounds, probes), limit)
     if scan.point:
         key_of = bounds.key
         return Found(await _by_keys(scan, x, [key_of(row, run.params, run.env) for row, run in probes]), [])
@@ -60,12 +61,12 @@ async def _by_keys(scan: SpanScan, x: ExecContext, keys: list[bytes | None]) -> 
     return [fetched.get(key, nothing) for key in keys]
 
 
-async def _listed(scan: SpanScan, probes: Iterable[Probe]) -> list[list[Span] | None]:
+async def _listed(bounds: BoundsCode, probes: Iterable[Probe]) -> list[list[Span] | None]:
     """Return the spans of each probe, or None if they cannot be listed in advance, or are too many in all."""
     listed: list[list[Span] | None] = []
     count = 0
     for row, run in probes:
-        listed.append(spans := scan.bounds.listed(row, run) if count < 2 * GET_KEYS_MAX else None)
+        listed.append(spans := bounds.listed(row, run) if count < 2 * GET_KEYS_MAX else None)
         count += len(spans or ())
         await run.yield_to_loop(len(spans or ()) + 1)
     return listed

@@ -12,9 +12,11 @@ entries into index order.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from copy import copy
 from functools import lru_cache
 from itertools import islice, product
 from math import prod
+from operator import itemgetter
 from typing import Final
 
 from txndb.encoding.keys import (
@@ -32,7 +34,9 @@ from txndb.sql.executor.codegen import Codegen, Row, row_tuple
 from txndb.sql.executor.context import REQUEST_ROWS, Bindings, ExecContext
 from txndb.sql.executor.table import IndexCodec
 from txndb.sql.large_values import has_many_parts, paced, paced_call, paced_sort
+from txndb.sql.plan.expr import OUTER_PARAM, Call, Col, Const, Expr, Param, is_volatile, walk
 from txndb.sql.plan.physical import OPEN_BOUND, IndexScan, KeyPartKind
+from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types import EvalContext
 from txndb.sql.types.context import SEQUENTIAL, ScanTarget
 from txndb.sql.types.ordering import elements
@@ -52,12 +56,44 @@ _Suffixes = tuple[bytes, bool, bytes, bool]
 The bytes are appended to the values of the leading columns. A true flag moves that bound past all keys that begin with
 it.
 """
+_Values = Callable[[Row, Sequence[Datum], EvalContext], Row]
 _ALL: Final = (b"", False, b"", True)
 
 
 @lru_cache(maxsize=256)
 def _element_encoder(kind: str, descending: bool) -> Encoder:
     return key_encoder((kind,), (descending,))
+
+
+def _split_values(
+    gen: Codegen, exprs: Sequence[Expr]
+) -> tuple[_Values, _Values, Callable[[Row], Row]] | None:
+    """Compile the calls that read no outer row apart from the other values, with a function that restores the order."""
+    common = [
+        at
+        for at, expr in enumerate(exprs)
+        if isinstance(expr, Call)
+        and not (expr.cast and isinstance(expr.args[0], Param | Const))
+        and _is_common(expr)
+    ]
+    own = [at for at in range(len(exprs)) if at not in common]
+    if not common or all(_is_common(exprs[at]) for at in own):
+        return None
+    common_values, own_values = (
+        row_tuple(Codegen(gen.layout, gen.param_count, gen.nonnull), [exprs[at] for at in part])
+        for part in (common, own)
+    )
+    return common_values, own_values, itemgetter(*map([*common, *own].index, range(len(exprs))))
+
+
+def _is_common(expr: Expr) -> bool:
+    """A routine is called for each probe, because it may be volatile without saying so."""
+    return not is_volatile(expr) and not any(
+        isinstance(part, Col)
+        or (isinstance(part, Param) and part.index >= OUTER_PARAM)
+        or (isinstance(part, Call) and isinstance(part.fn, RoutineCall))
+        for part in walk(expr)
+    )
 
 
 class BoundsCode:
@@ -71,9 +107,8 @@ class BoundsCode:
         self.bounds = bounds = scan.bounds
         self.target: ScanTarget = scan.table.id, SEQUENTIAL if scan.is_sequential else index.id
         """What the statistics count this scan as."""
-        self.values: Callable[[Row, Sequence[Datum], EvalContext], Row] = row_tuple(
-            gen, bounds.column_values()
-        )
+        self.values: _Values = row_tuple(gen, bounds.column_values())
+        self._split_values = _split_values(gen, bounds.column_values())
         self._limits = (
             row_tuple(gen, [limit.value for limit in bounds.key_limits]) if bounds.key_limits else None
         )
@@ -87,6 +122,16 @@ class BoundsCode:
         if self.is_single:
             self.encode: Encoder = index.encoder(self._count)
             """Encodes the values of all leading columns."""
+
+    def for_many_probes(self, x: Bindings) -> BoundsCode:
+        """Return bounds in which the calls that are the same for all left rows and runs have been evaluated."""
+        if self._split_values is None:
+            return self
+        common, own, merge = self._split_values
+        known = common((), x.params, x.env)
+        bounds = copy(self)
+        bounds.values = lambda row, p, ctx: merge(known + own(row, p, ctx))
+        return bounds
 
     def key(self, row: Row, p: Sequence[Datum], ctx: EvalContext) -> bytes | None:
         """Return the key of a point read that has an equality on every key column, or None if a value is NULL."""

@@ -33,7 +33,7 @@ def draws_of(exprs: Iterable[Expr]) -> list[CallSite]:
     """Return the calls of `nextval` that always happen. Return none beside other effects, such as `setval`."""
     exprs = list(exprs)
     sites = list(filter(None, map(_certain_call, exprs)))
-    return [] if sites and any(_is_other_effect(node) for expr in exprs for node in walk(expr)) else sites
+    return [] if sites and any(is_other_effect(node) for expr in exprs for node in walk(expr)) else sites
 
 
 def _certain_call(expr: Expr) -> CallSite | None:
@@ -54,7 +54,8 @@ def _certain_call(expr: Expr) -> CallSite | None:
     return None
 
 
-def _is_other_effect(expr: Expr) -> bool:
+def is_other_effect(expr: Expr) -> bool:
+    """Whether a node calls a function with effects, other than drawing the next value of a sequence."""
     return (
         isinstance(expr, Call)
         and expr.volatility == "v"

@@ -53,6 +53,9 @@ from txndb.txn.api import Lock, ReadView, Txn
 
 ParentsOf = Callable[[TableDesc, Rows, ExecContext], list[bytes]]
 
+Queue = Callable[[ExecContext, Rows, Rows], None]
+"""Takes the place of `RowWriter.queue_after_checks`, for a caller that queues triggers between the rows' checks."""
+
 PREFETCHED_ROWS_MAX = 128
 """A larger batch does not prefetch its keys, because it has few requests for each row anyway."""
 CHANGED_AT_ONCE = 512
@@ -270,8 +273,8 @@ class RowWriter:
         self.unique = tuple(c for c in codec.secondary if c.unique)
         self.published = published_writes(catalog, codec)
         self.is_referenced = is_referenced(catalog, codec.table)
-        self._has_after_checks = has_after_checks(catalog, codec.table)
-        self._checked_columns = _checked_columns(codec.table) if self._has_after_checks else (set(), set())
+        self.has_after_checks = has_after_checks(catalog, codec.table)
+        self._checked_columns = _checked_columns(codec.table) if self.has_after_checks else (set(), set())
 
     def report(
         self, block: SessionTransaction, txn: Txn, work: StatementState | None, old: Rows, new: Rows
@@ -296,7 +299,7 @@ class RowWriter:
         field of `RowChanges`.
         """
         self.report(x.work.block, txn_of(x), x.work, old, new)
-        if self._has_after_checks and (new or (old and self.is_referenced)):
+        if self.has_after_checks and (new or (old and self.is_referenced)):
             if not (old and new) or self._needs_check(old, new):
                 x.check_queue().append(
                     RowChanges(self.codec.table, old, new, x.env.is_replica, below), x.budget
@@ -312,7 +315,9 @@ class RowWriter:
                     return True
         return False
 
-    async def insert(self, rows: Rows, x: ExecContext, after: SqlError | None = None) -> None:
+    async def insert(
+        self, rows: Rows, x: ExecContext, after: SqlError | None = None, *, queue: Queue | None = None
+    ) -> None:
         """Insert rows, or raise 23505 for a duplicate key.
 
         `after` is a constraint error that the caller found in the row that follows `rows`, if any. It is raised instead
@@ -331,7 +336,7 @@ class RowWriter:
             async for piece in in_turns(len(rows), _at_once(codec)):
                 for i in piece:
                     put_checked(txn, dict(derived_writes(codec, rows[i])))
-        self.queue_after_checks(x, [], rows)
+        (queue or self.queue_after_checks)(x, [], rows)
 
     async def _put_rows(self, txn: Txn, rows: Rows, keys: list[bytes]) -> None:
         """Encode and buffer rows. They may all share one large value, so their encoded size is watched."""
@@ -383,7 +388,9 @@ class RowWriter:
             f'found a duplicate key in table "{self.codec.table.name}", but none of the inserted rows has it'
         )
 
-    async def replace(self, old: Rows, new: Rows, x: ExecContext, *, in_place: bool = False) -> None:
+    async def replace(
+        self, old: Rows, new: Rows, x: ExecContext, *, in_place: bool = False, queue: Queue | None = None
+    ) -> None:
         """Replace the rows `old` by `new`. `in_place` means that no indexed column was assigned."""
         if self.codec.index_values and not in_place:
             old, new = await self.with_index_values(txn_of(x), old, new)
@@ -391,7 +398,7 @@ class RowWriter:
             await self._put_rows(txn_of(x), new, self.codec.primary.unique_keys(new))
         else:
             await replace_rows(self.codec, x, old, new)
-        self.queue_after_checks(x, old, new)
+        (queue or self.queue_after_checks)(x, old, new)
 
     async def with_index_values(self, txn: Txn, old: Rows, new: Rows) -> tuple[Rows, Rows]:
         """Complete both versions of updated rows with the stored values of index expressions."""
@@ -410,8 +417,8 @@ class RowWriter:
             cells[position] = old[position]
         return tuple(cells)
 
-    async def delete(self, rows: Rows, x: ExecContext, *, below: int = 0) -> None:
-        """Delete rows and their index entries. A row that moves to another partition gives `RowChanges.below`."""
+    async def delete(self, rows: Rows, x: ExecContext, *, queue: Queue | None = None) -> None:
+        """Delete rows and their index entries."""
         txn = txn_of(x)
         rows = await read_index_values(self.codec, txn, rows)
         codec = self.codec
@@ -424,7 +431,7 @@ class RowWriter:
             async for piece in in_turns(len(rows), _at_once(codec)):
                 for i in piece:
                     txn.put_all({key: None for key, _ in derived_writes(codec, rows[i])})
-        self.queue_after_checks(x, rows, [], below)
+        (queue or self.queue_after_checks)(x, rows, [])
 
 
 def txn_of(x: ExecContext) -> Txn:

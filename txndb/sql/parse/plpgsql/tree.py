@@ -6,10 +6,11 @@ names and types are not resolved.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 import msgspec
 
+from txndb.sql.bridge import popped
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import TypeOfColumn
 
@@ -223,3 +224,14 @@ class Routine(msgspec.Struct, frozen=True):
     block: Block
     variables: tuple[Variable, ...]
     conflict: str
+
+
+def parts_of(tree: Routine | Steps) -> Iterator[object]:
+    """Yield all that a tree contains, down to its embedded SQL."""
+    stack: list[object] = [tree]
+    for part in popped(stack):
+        yield part
+        if isinstance(part, tuple):
+            stack.extend(part)
+        elif isinstance(part, msgspec.Struct) and not isinstance(part, Sql):
+            stack.extend(msgspec.structs.astuple(part))

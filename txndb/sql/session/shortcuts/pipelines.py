@@ -101,9 +101,9 @@ class _ToResults(Destination[list[Result]]):
 
         async def run_set() -> Outcomes:
             values_of = partial(self._source.values, executable)
-            values = [executable.parameters(values_of(params, x.env)) for params in self._parameters]
+            executions = [(executable, values_of(params, x.env)) for params in self._parameters]
             by_key = may_run_by_key(context, execution.block, executable)
-            return await ExecutionSet(executable, x, values).run(may_run_by_key=by_key)
+            return await ExecutionSet(executions, x).run(may_run_by_key=by_key)
 
         outcomes = await execution.try_as_set(run_set)
         if outcomes is None:

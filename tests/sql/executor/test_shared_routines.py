@@ -1,0 +1,117 @@
+"""Loops, triggers and functions that share their requests have the effects of running one by one."""
+
+from random import Random
+
+import pytest
+
+from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.fuzz.budget import seeds
+from tests.support.sql import routine_scripts as scripts
+from tests.support.sql.harness import Database, run_async
+from txndb.exceptions import TxndbError
+
+LEVELS = ("SERIALIZABLE", "READ COMMITTED", "REPEATABLE READ")
+
+
+def draw_script(rng):
+    layout = rng.choice(sorted(scripts.ITEM_LAYOUTS))
+    script = ["CREATE ROLE reader", *scripts.TABLES, *scripts.ITEM_LAYOUTS[layout]]
+    for level in LEVELS:
+        script.append(f"SET default_transaction_isolation = '{level}'")
+        for _ in range(3):
+            script += [*scripts.draw_loop(rng), *scripts.draw_triggers(rng, in_any_order=False)]
+            script += [f"{query} ORDER BY id" for query in scripts.CONTENTS]
+        script += scripts.draw_calls(rng, "reader")
+    return script
+
+
+async def transcript(script, sharing):
+    session = await Database().session()
+    await session.execute(f"SET txndb.batch_statements = {sharing}")
+    lines = []
+    for sql in script:
+        try:
+            result = await session.execute(sql)
+            outcome = result.tag, list(result.rows)
+        except TxndbError as error:
+            assert error.code[:2] in ("22", "23"), (sql, error)
+            outcome = error.code, error.message, error.detail, error.context
+        lines.append((sql, outcome, session.notices.take(10**6)))
+    return lines
+
+
+@pytest.mark.parametrize("seed", seeds(2))
+def test_random_routines_have_the_same_rows_errors_and_notices_with_and_without_sharing(seed):
+    script = draw_script(Random(seed))
+    shared, plain = (run_async(transcript(script, sharing)) for sharing in ("on", "off"))
+    for one, other in zip(shared, plain, strict=True):
+        assert one == other
+
+
+SCHEMA = (
+    "CREATE TABLE stock AS SELECT g AS id, 0 AS amount FROM generate_series(1, 200) g",
+    "ALTER TABLE stock ADD PRIMARY KEY (id)",
+    "CREATE TABLE likes (id int PRIMARY KEY, item int REFERENCES stock, code int UNIQUE)",
+    "CREATE TABLE audit (id serial PRIMARY KEY, who text DEFAULT current_user, item int REFERENCES stock)",
+    """CREATE FUNCTION count_like() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path = public AS $$
+    BEGIN UPDATE stock SET amount = amount + 1 WHERE id = coalesce(NEW.item, OLD.item);
+        INSERT INTO audit (item) VALUES (NEW.item); RETURN NULL; END $$""",
+    "CREATE TRIGGER counted AFTER INSERT OR DELETE ON likes FOR EACH ROW EXECUTE FUNCTION count_like()",
+    """CREATE FUNCTION amount_of(item int) RETURNS int LANGUAGE sql STABLE SECURITY DEFINER
+    AS 'SELECT amount FROM stock WHERE id = item'""",
+    "ANALYZE",
+)
+LOOP = "DO $$ BEGIN FOR i IN 1..{} LOOP {} END LOOP; END $$"
+TAKE = "UPDATE stock SET amount = amount - 1 WHERE id = i;"
+
+
+def test_statements_for_200_rows_need_few_requests(monkeypatch):
+    world = LeaseWorld()
+    world.at(1, *SCHEMA)
+    session = world.connect(2)
+    world.execute(session, "SET default_transaction_isolation = 'read committed'", "TABLE stock")
+    requests = []
+    call = world.node(2).call
+    monkeypatch.setattr(world.node(2), "call", lambda *request: requests.append(request) or call(*request))
+    guarded = "BEGIN INSERT INTO stock VALUES (200 + i % 150, 0); EXCEPTION WHEN unique_violation THEN END;"
+    for sql, most in (
+        (LOOP.format(200, TAKE + "ASSERT FOUND;"), 5),
+        ("INSERT INTO likes SELECT g, g, g FROM generate_series(1, 200) g", 20),
+        ("DELETE FROM likes", 20),
+        (LOOP.format(150, guarded), 15),
+        (
+            "MERGE INTO stock USING generate_series(1, 200) g ON id = g + 1000 * (g % 2) "
+            "WHEN MATCHED THEN UPDATE SET amount = 5 WHEN NOT MATCHED THEN INSERT VALUES (g + 1000, 0)",
+            12,
+        ),
+        ("SELECT amount_of(g) FROM generate_series(1, 200) g", 2),
+    ):
+        requests.clear()
+        world.execute(session, sql)
+        assert 0 < len(requests) <= most, sql
+    assert world.at(1, "SELECT count(*), max(id) FROM audit") == [(400, 400)]
+
+
+@pytest.mark.parametrize("level", LEVELS[:2])
+def test_loop_that_meets_a_lock_waits_without_holding_the_rows_of_later_rounds(level):
+    world = LeaseWorld()
+    world.at(1, *SCHEMA[:2])
+    holder = world.connect(3)
+    world.execute(holder, "BEGIN", "UPDATE stock SET amount = 50 WHERE id = 5")
+    looping = world.connect(2)
+    world.execute(looping, f"SET default_transaction_isolation = '{level}'")
+    loop = world.start(looping.execute(LOOP.format(9, TAKE)))
+    world.wait(0.2)
+    world.execute(holder, "SELECT FROM stock WHERE id = 6 FOR UPDATE NOWAIT", "COMMIT")
+    world.finish(loop)
+    assert world.at(1, "SELECT sum(amount) FROM stock") == [(41,)]
+
+
+def test_error_of_a_write_ends_a_loop_that_would_otherwise_compute_forever():
+    async def run():
+        session = await Database().session()
+        await session.execute("CREATE TABLE t (id int PRIMARY KEY)")
+        with pytest.raises(TxndbError, match="duplicate key"):
+            await session.execute(LOOP.format(9, "INSERT INTO t VALUES (i / 2); WHILE i = 4 LOOP END LOOP;"))
+
+    run_async(run())
