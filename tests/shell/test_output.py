@@ -6,8 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.support.calls import count_calls
 from txndb.client import DatabaseError
-from txndb.shell.output import format_error
+from txndb.shell.output import _table, format_error
 from txndb.text.statements import copies_in, copies_out, cut, is_blank, split_command
 
 
@@ -69,3 +70,21 @@ def test_backslash_command_is_recognized_after_an_unfinished_statement() -> None
     assert split_command("select 1\n  \\d t ") == ("select 1\n  \n", "\\d t")
     for text in ("select 'a\n\\q", "/* a\n\\q", "select e'\\'\\q", "select 1;"):
         assert split_command(text) == (text, "")
+
+
+def test_table_aligns_wide_characters_and_values_of_several_lines() -> None:
+    rows = [("1", "漢字", "a "), ("", "", ""), ("22\n3", "é", "b\n\nc")]
+    assert _table(["n", "word", "last"], [True, False, False], rows) == [
+        " n  | word | last",
+        "----+------+------",
+        "  1 | 漢字 | a ",
+        "    |      |",
+        " 22 | é    | b",
+        "  3 |      |",
+        "    |      | c",
+    ]
+
+
+def test_table_of_plain_values_needs_no_call_for_each_row() -> None:
+    rows = [(str(number), f"name {number}") for number in range(1000)]
+    assert count_calls(lambda: _table(["id", "name"], [True, False], rows)) < 100

@@ -137,8 +137,13 @@ def test_json_output_keeps_duplicate_columns_and_quotes_non_json_values() -> Non
 
 
 def test_cli_help_lists_subcommands_and_heavy_modules_are_imported_lazily() -> None:
-    code = "import sys, txndb.shell.cli; sys.exit('grpc' in sys.modules or 'prompt_toolkit' in sys.modules)"
-    assert subprocess.run([sys.executable, "-c", code], timeout=BOUND_S).returncode == 0
+    code = "import sys, txndb.shell.cli, txndb.shell.main; sys.exit(any(map(sys.modules.get, sys.argv[1:])))"
+    assert (
+        subprocess.run(
+            [sys.executable, "-c", code, "grpc", "prompt_toolkit", "rich"], timeout=BOUND_S
+        ).returncode
+        == 0
+    )
     listed = CliRunner().invoke(main, ["--help"]).output
     assert all(name in listed for name in ("start", "demo", "sql", "bench", "sim"))
 

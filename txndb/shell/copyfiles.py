@@ -10,10 +10,6 @@ from contextlib import closing
 from itertools import chain
 from typing import Final
 
-from rich.console import Console
-from rich.markup import escape
-from rich.progress import DownloadColumn, Progress
-
 from txndb.shell.arguments import CommandError, unquoted
 from txndb.shell.copydata import file_data
 from txndb.shell.runner import Runner
@@ -63,6 +59,10 @@ def _with_bar(chunks: Iterable[bytes], path: str, size: int | None) -> Generator
     if not sys.stderr.isatty():
         yield from chunks
         return
+    from rich.console import Console
+    from rich.markup import escape
+    from rich.progress import DownloadColumn, Progress
+
     columns = (*Progress.get_default_columns(), DownloadColumn())
     with Progress(*columns, console=Console(stderr=True)) as bar:
         task = bar.add_task(escape(os.path.basename(path)), total=size)

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import date, time
 from decimal import Decimal
-from typing import Final
+from itertools import zip_longest
+from operator import itemgetter
+from typing import Final, cast
 from uuid import UUID
 
 import msgspec
-from prompt_toolkit.utils import get_cwidth
 
 from txndb.client import NUMBER, Cursor, DataError, Error
 from txndb.client.loading import load_array
+from txndb.shell.widths import padded, width_of
 
 NULL: Final = "NULL"
 FORMATS: Final = ("table", "csv", "json", "vertical", "unaligned")
@@ -73,9 +75,14 @@ def format_result(cursor: Cursor, options: PrintOptions, screen_width: int = 0) 
     head: list[TextRow] = [] if options.tuples_only else [tuple(names)]
     if style == "csv":
         return _csv(head + rows)
-    texts = [[options.null if value is None else value for value in row] for row in rows]
+    null = options.null
+    texts = cast(
+        list[Sequence[str]],
+        [[null if value is None else value for value in row] if None in row else row for row in rows],
+    )
     if screen_width and style != "unaligned":
-        names, *texts = [list(map(_visible, row)) for row in (names, *texts)]
+        names = list(map(_visible, names))
+        texts = [row if "".join(row).isprintable() else list(map(_visible, row)) for row in texts]
     if style == "vertical":
         body = _vertical(names, texts)
     elif style == "unaligned":
@@ -87,7 +94,7 @@ def format_result(cursor: Cursor, options: PrintOptions, screen_width: int = 0) 
         if may_expand and 0 < screen_width < len(lines[1]):  # The rule under the headings has the full width.
             body = _vertical(names, texts)
         else:
-            body = "".join(f"{line}\n" for line in lines[0 if head else 2 :])
+            body = "\n".join([*lines[0 if head else 2 :], ""])
     if options.tuples_only:
         return body
     return (options.title and f"{options.title}\n") + body + (_row_count(len(rows)) if options.footer else "")
@@ -164,56 +171,56 @@ def _is_text_only(value: object) -> bool:
     return not isinstance(value, str | int | dict | date | time | UUID | None)
 
 
-def _vertical(names: list[str], rows: list[list[str]]) -> str:
-    width = max((get_cwidth(name) for name in names), default=0)
+def _vertical(names: list[str], rows: list[Sequence[str]]) -> str:
+    labels, width = padded(names, 0, to_right=False)
     out = []
     for number, row in enumerate(rows, 1):
         head = f"-[ RECORD {number} ]"
         out.append(head + "-" * max(0, min(_PANEL_WIDTH_MAX, width + 20) - len(head)) + "\n")
-        for name, value in zip(names, row, strict=True):
+        for label, value in zip(labels, row, strict=True):
             lines = value.split("\n")
-            out.append(f"{_pad(name, width)} | {lines[0]}\n")
+            out.append(f"{label} | {lines[0]}\n")
             out += [f"{' ' * width} | {line}\n" for line in lines[1:]]
     return "".join(out)
 
 
-def _table(names: list[str], right: list[bool], rows: list[list[str]]) -> list[str]:
-    cells = [[value.split("\n") for value in row] for row in rows]
-    widths = [get_cwidth(name) for name in names]
-    for row in cells:
-        for index, lines in enumerate(row):
-            for line in lines:
-                if len(line) > widths[index] or not line.isascii():
-                    widths[index] = max(widths[index], get_cwidth(line))
-    out = [" | ".join(_center(name, width) for name, width in zip(names, widths, strict=True)).rstrip()]
-    pads: list[Callable[[str, int], str]] = [_pad_left if number else _pad for number in right]
-    for row in cells:
-        for depth in range(max((len(lines) for lines in row), default=1)):
-            shown = [lines[depth] if depth < len(lines) else "" for lines in row]
-            padded = [pad(text, width) for pad, text, width in zip(pads, shown, widths, strict=True)]
-            if padded and not right[-1]:
-                padded[-1] = shown[-1]  # The line ends with the value, including its own trailing spaces.
-            line = " | ".join(padded)
-            out.append(line if shown and shown[-1] else line.rstrip(" "))
-    lines = [f" {line}" if line else "" for line in out]
-    lines.insert(1, "-" + "-+-".join("-" * width for width in widths) + "-")
-    return lines
+def _table(names: list[str], right: list[bool], rows: list[Sequence[str]]) -> list[str]:
+    """Return the lines of a table. It is laid out by columns, so that the loops over cells run in C."""
+    if not names:
+        return ["", "--", *[""] * len(rows)]
+    if "\n" in "".join(map("".join, rows)):
+        rows = [line for row in rows for line in _lines_of(row)]
+    columns = []
+    widths = []
+    for at, name in enumerate(names):
+        cells = list(map(itemgetter(at), rows))
+        column, width = padded(cells, width_of(name), to_right=right[at])
+        columns.append(column)
+        widths.append(width)
+    if not right[-1]:
+        columns[-1] = cells  # A line ends with its value, including the value's own trailing spaces.
+    heading = " " + " | ".join(map(_center, names, widths))
+    lines = map(" | ".join, zip(*columns, strict=True))
+    return [
+        heading.rstrip(),
+        "-" + "-+-".join("-" * width for width in widths) + "-",
+        *[f" {line}" if last else f" {line}".rstrip(" ") for line, last in zip(lines, cells, strict=True)],
+    ]
+
+
+def _lines_of(row: Sequence[str]) -> Iterable[Sequence[str]]:
+    """Divide a row whose values have line breaks into a row for each line."""
+    if "\n" not in "".join(row):
+        return (row,)
+    return zip_longest(*[value.split("\n") for value in row], fillvalue="")
 
 
 def _row_count(count: int) -> str:
     return f"({count} row{'' if count == 1 else 's'})\n"
 
 
-def _pad(text: str, width: int) -> str:
-    return text + " " * (width - get_cwidth(text))
-
-
-def _pad_left(text: str, width: int) -> str:
-    return " " * (width - get_cwidth(text)) + text
-
-
 def _center(text: str, width: int) -> str:
-    missing = width - get_cwidth(text)
+    missing = width - width_of(text)
     return " " * (missing // 2) + text + " " * (missing - missing // 2)
 
 
@@ -246,4 +253,4 @@ def _caret(sql: str, position: int) -> list[str]:
     end = sql.find("\n", start)
     line = sql[start : end if end >= 0 else len(sql)].replace("\t", " ").rstrip("\r")
     head = f"LINE {line_number}: "
-    return [head + line, " " * (len(head) + get_cwidth(line[: position - 1 - start])) + "^"]
+    return [head + line, " " * (len(head) + width_of(line[: position - 1 - start])) + "^"]

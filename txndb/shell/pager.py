@@ -8,9 +8,8 @@ import signal
 import subprocess
 from typing import Final
 
-from prompt_toolkit.utils import get_cwidth
-
 from txndb.host.platform import WINDOWS
+from txndb.shell.widths import width_of
 
 _NOT_STARTED: Final = (1, 9009) if WINDOWS else (126, 127)
 """The exit codes with which the system's shell reports that it could not run a command."""
@@ -27,7 +26,7 @@ def pager_command() -> str:
 def fits(text: str, screen: os.terminal_size) -> bool:
     """Return whether a text fits on the screen without wrapping, with a line left for the prompt."""
     return text.count("\n") < screen.lines and all(
-        get_cwidth(line) <= screen.columns for line in text.split("\n")
+        width_of(line) <= screen.columns for line in text.split("\n")
     )
 
 
