@@ -11,6 +11,7 @@ import psycopg
 import pytest
 
 import txndb
+from tests.support.calls import count_calls
 from tests.support.client.fixtures import Connect
 from txndb import aio
 from txndb.sqlalchemy.connections import new_streaming_cursor
@@ -178,3 +179,20 @@ def test_fetchmany_with_a_negative_size_returns_all_remaining_rows(embedded):
             cursor.execute("SELECT generate_series(1, 4)")
             assert cursor.fetchone() == (1,)
             assert cursor.fetchmany(-1) == [(2,), (3,), (4,)]
+
+
+def test_copy_takes_few_calls_for_each_row(own) -> None:
+    rows = [(key, f"note {key}") for key in range(500)]
+    with own.cursor().copy("COPY notes FROM STDIN") as copy:
+        assert count_calls(lambda: [copy.write_row(row) for row in rows]) < 5 * len(rows)
+    with own.cursor().copy("COPY (TABLE notes ORDER BY id) TO STDOUT") as copy:
+        copy.set_types(["int4", "text"])
+        read = []
+        assert count_calls(lambda: read.extend(copy.rows())) < 10 * len(rows)
+    assert read == rows
+
+
+def test_copy_writes_an_integer_of_any_length(own) -> None:
+    with own.cursor().copy("COPY notes FROM STDIN") as copy:
+        copy.write_row(iter((1, 10**5000)))
+    assert own.execute("SELECT length(body) FROM notes").fetchall() == [(5001,)]

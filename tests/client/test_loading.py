@@ -1,6 +1,8 @@
 """Converting a result by columns gives the same rows as converting each value alone."""
 
+import pickle
 import random
+from uuid import UUID
 
 import pytest
 
@@ -39,3 +41,16 @@ def test_rows_equal_those_converted_value_by_value():
 def test_value_out_of_range_is_named_in_a_long_result():
     with pytest.raises(DataError, match='date "infinity"'):
         load_rows([loader(1082)], [[b"2020-02-03"]] * 50 + [[b"infinity"]])
+
+
+@pytest.mark.parametrize(("oid", "items"), [(1009, ["a", "é", "NULLS", "NULL"]), (1007, ["1", "-2", "NULL"])])
+def test_arrays_without_quotes_equal_those_with_explicit_bounds(oid, items):
+    rng = random.Random(1)
+    for _ in range(50):
+        text = "{" + ",".join(rng.choices(items, k=rng.randrange(4))) + "}"
+        assert loader(oid)(text.encode()) == loader(oid)(f"[0:3]={text}".encode())
+
+
+def test_uuid_equals_one_from_the_constructor():
+    text = "00eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"
+    assert pickle.dumps(loader(2950)(text.encode())) == pickle.dumps(UUID(text))

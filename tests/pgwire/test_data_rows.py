@@ -18,7 +18,7 @@ def comparable(messages):
     items = []
     for item in messages:
         if isinstance(item, backend.DataRows):
-            items += map(backend.DataRow, item.rows)
+            items += [backend.DataRow(list(row)) for row in item.rows]
         else:
             items.append((item.error.message, item.fatal) if isinstance(item, Malformed) else item)
     return items

@@ -41,11 +41,13 @@ class Copy:
 
     async def read(self) -> bytes:
         """Return the next chunk of data, which is empty at the end."""
-        return await self._connection.in_turn(self._statement.read())
+        chunks = self._statement.chunks
+        return chunks.popleft() if chunks else await self._connection.in_turn(self._statement.read())
 
     async def read_row(self) -> Row | None:
         """Return the next row, or None at the end."""
-        return await self._connection.in_turn(self._statement.read_row())
+        row = self._statement.take_row()
+        return await self._connection.in_turn(self._statement.read_row()) if row is None else row
 
     async def rows(self) -> AsyncIterator[Row]:
         """Yield the remaining rows."""

@@ -13,11 +13,13 @@ import re
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from decimal import Decimal
 from itertools import takewhile
-from typing import Any, Final
+from typing import Any, Final, NoReturn
+from uuid import UUID
 
 from txndb.client.errors import DataError, Error, NotSupportedError, ProgrammingError
-from txndb.client.loading import Load, load_row
+from txndb.client.loading import RowLoader, row_loader
 from txndb.client.oids import ARRAY_OF, TYPE_OIDS
 from txndb.client.placeholders import Parameters
 from txndb.client.protocol_session import ProtocolSession
@@ -34,9 +36,9 @@ CHUNK_BYTES: Final = 64 * 1024
 _FORMAT_WORDS: Final = frozenset(
     ("csv", "binary", "delimiter", "delimiters", "null", "default", "header", "encoding")
 )
-_ESCAPES: Final = {b"\\": b"\\\\", b"\t": b"\\t", b"\n": b"\\n", b"\r": b"\\r"}
+_ESCAPES: Final = (("\\", "\\\\"), ("\t", "\\t"), ("\n", "\\n"), ("\r", "\\r"))
 _UNESCAPES: Final = {b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"\t", b"v": b"\v"}
-_SPECIAL: Final = re.compile(rb"[\\\t\n\r]")
+_BACKSLASH: Final = ord("\\")
 _ESCAPED: Final = re.compile(rb"\\(.)")
 
 
@@ -61,10 +63,11 @@ class CopyStatement:
         self._on_end = on_end
         self._copy: OpenCopy | None = None
         self._has_plain_rows = _has_default_format(self._sql)
-        self._loaders: list[Load] | None = None
+        self._type_count: int | None = None
+        self._load_row: RowLoader | None = None
         self._unsent = bytearray()
-        self._lines: deque[bytes] = deque()
-        self._partial_line = b""
+        self.chunks: deque[bytes] = deque()
+        """The data that was received and not read yet. A server sends a chunk for each row."""
 
     async def begin(self) -> None:
         words = [piece.text.lower() for piece in code_pieces(self._sql)]
@@ -83,6 +86,7 @@ class CopyStatement:
                 await self._complete(copy)
         finally:
             self._copy = None
+            self.chunks.clear()
             with suppress(Error):
                 await self._session.abort_copy(copy)
 
@@ -91,7 +95,7 @@ class CopyStatement:
             await self.flush()
             await self._session.finish_copy_in(copy)
         else:
-            while await self.read():  # Canceling the rest would fail the transaction.
+            while await self._session.receive_copy_data(copy):  # Canceling would fail the transaction.
                 pass
         self._on_end(copy.tag)
 
@@ -111,11 +115,11 @@ class CopyStatement:
             )
 
     def set_types(self, types: Sequence[int | str]) -> None:
-        self._loaders = [self._session.loaders.of(_type_oid(name)) for name in types]
+        self._load_row = row_loader([self._session.loaders.of(_type_oid(name)) for name in types])
+        self._type_count = len(types)
 
-    def _check_width(self, row: Sequence[object]) -> None:
-        if self._loaders is not None and len(row) != len(self._loaders):
-            raise DataError(f"the row has {len(row)} values, but set_types() has named {len(self._loaders)}")
+    def _refuse_width(self, width: int) -> NoReturn:
+        raise DataError(f"the row has {width} values, but set_types() has named {self._type_count}")
 
     # writing
 
@@ -127,12 +131,23 @@ class CopyStatement:
 
     def add_row(self, row: Sequence[Any]) -> bool:
         """Collect a row like `add_data`."""
-        self._must_have_plain_rows()
-        if isinstance(row, str | bytes | dict):
-            raise ProgrammingError(f"a row must be a sequence of values, not {type(row).__name__}")
-        fields = [_field(value) for value in row]
-        self._check_width(fields)
-        return self.add_data(b"\t".join(fields) + b"\n")
+        if not (self._has_plain_rows and self._copy and self._copy.takes_data):
+            self._must_have_plain_rows()
+            self._current(writes=True)
+        if type(row) is not tuple and type(row) is not list:
+            if isinstance(row, str | bytes | dict):
+                raise ProgrammingError(f"a row must be a sequence of values, not {type(row).__name__}")
+            row = list(row)
+        try:
+            fields = []
+            for value in row:
+                fields.append(_FIELD_FORMATS.get(type(value), _field)(value))
+        except ValueError:  # `repr` refuses an integer of more than 4,300 digits.
+            fields = list(map(_field, row))
+        if self._type_count is not None and self._type_count != len(fields):
+            self._refuse_width(len(fields))
+        self._unsent += text_bytes("\t".join(fields) + "\n")
+        return len(self._unsent) >= CHUNK_BYTES
 
     async def flush(self) -> None:
         copy = self._current(writes=True)
@@ -144,28 +159,43 @@ class CopyStatement:
     # reading
 
     async def read(self) -> bytes:
-        """Return the next chunk of data, or nothing at the end."""
+        """Return the next chunk of data, or nothing at the end. A caller may as well take one of `chunks` itself."""
         copy = self._current(writes=False)
-        if self._lines or self._partial_line:
-            data = b"".join(line + b"\n" for line in self._lines) + self._partial_line
-            self._lines.clear()
-            self._partial_line = b""
-            return data
-        return await self._session.receive_copy_data(copy)
+        if not self.chunks:
+            self.chunks += await self._session.receive_copy_data(copy)
+        return self.chunks.popleft() if self.chunks else b""
 
     async def read_row(self) -> Row | None:
         """Return the next row, or None at the end."""
         self._must_have_plain_rows()
-        copy = self._current(writes=False)
-        while not self._lines:
-            if not (data := await self._session.receive_copy_data(copy)):
-                return None
-            *lines, self._partial_line = (self._partial_line + data).split(b"\n")
-            self._lines += lines
-        line = self._lines.popleft()
-        fields = [_unescaped(field) for field in line.split(b"\t")] if copy.column_count else []
-        self._check_width(fields)
-        return load_row(self._loaders or [bytes.decode] * len(fields), fields)
+        data = b""
+        while chunk := await self.read():
+            line, line_end, rest = (data := data + chunk).partition(b"\n")
+            if line_end:
+                if rest:
+                    self.chunks.appendleft(rest)
+                return self._row_of(line)
+        return None
+
+    def take_row(self) -> Row | None:
+        """Return the next row if it is the next of `chunks`, which needs no turn. Otherwise call `read_row`."""
+        if self.chunks and self._has_plain_rows:
+            line, line_end, rest = self.chunks[0].partition(b"\n")
+            if line_end and not rest:
+                self.chunks.popleft()
+                return self._row_of(line)
+        return None
+
+    def _row_of(self, line: bytes) -> Row:
+        assert self._copy is not None
+        fields: Sequence[bytes | None] = line.split(b"\t") if self._copy.column_count else ()
+        if _BACKSLASH in line:
+            fields = list(map(_unescaped, line.split(b"\t")))
+        if self._type_count is not None and self._type_count != len(fields):
+            self._refuse_width(len(fields))
+        if self._load_row is None:
+            self._load_row = row_loader([bytes.decode] * len(fields))
+        return self._load_row(fields)
 
 
 def _has_default_format(sql: str) -> bool:
@@ -191,16 +221,33 @@ def _type_oid(name: int | str) -> int:
     return ARRAY_OF[oid] if name.endswith("[]") else oid
 
 
-def _field(value: object) -> bytes:
+def _field(value: object) -> str:
     oid, raw = adapt(value)
     if raw is None:
-        return b"\\N"
-    if oid == BYTEA_OID:
-        return b"\\\\x" + raw.hex().encode()
-    return _SPECIAL.sub(lambda special: _ESCAPES[special[0]], raw)
+        return "\\N"
+    return "\\\\x" + raw.hex() if oid == BYTEA_OID else _escaped(raw.decode())
+
+
+def _escaped(text: str) -> str:
+    if "\\" in text or not text.isprintable():
+        for special, escape in _ESCAPES:
+            text = text.replace(special, escape)
+    return text
+
+
+_FIELD_FORMATS: Final[dict[type, Callable[[Any], str]]] = {
+    str: _escaped,
+    int: repr,
+    float: repr,
+    Decimal: str,
+    UUID: str,
+}
+"""The types whose text needs no detour through `adapt`."""
 
 
 def _unescaped(field: bytes) -> bytes | None:
     if field == b"\\N":
         return None
+    if _BACKSLASH not in field:
+        return field
     return _ESCAPED.sub(lambda escape: _UNESCAPES.get(escape[1], escape[1]), field)

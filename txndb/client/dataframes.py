@@ -15,8 +15,9 @@ from txndb.client.errors import DataError, NotSupportedError
 from txndb.client.loading import Load, Loaders, interval_parts, load_array, loader, precision_and_scale
 from txndb.exceptions.sqlstate import SqlState
 from txndb.pgwire.backend import Column
+from txndb.pgwire.row_reader import RawRow
 
-RawRows = list[list[bytes | None]]
+RawRows = list[RawRow]
 
 _NUMERIC = 1700
 _TIMESTAMPTZ = 1184

@@ -81,7 +81,7 @@ class DeclaredCursor:
         if not may_exist or session.closed or session.wire.closed:
             return
         [names] = await session.run_without_begin("SELECT name FROM pg_catalog.pg_cursors")
-        if [self.name.encode()[:_NAME_BYTES_MAX].decode(errors="ignore").encode()] in names.rows:
+        if (self.name.encode()[:_NAME_BYTES_MAX].decode(errors="ignore").encode(),) in names.rows:
             await session.run_without_begin(f"CLOSE {self._quoted}")
 
 

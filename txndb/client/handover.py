@@ -11,12 +11,12 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from txndb.pgwire import backend
+from txndb.pgwire.row_reader import RawRow
 
 if TYPE_CHECKING:
     from txndb.sql.executor.operators.columnar import ArrowRows
 
 CHUNK_ROWS: Final = 1024
-RawRow = list[bytes | None]
 
 
 class HandedRows:
@@ -36,7 +36,9 @@ class HandedRows:
     def __iter__(self) -> Iterator[RawRow]:
         return chain.from_iterable(map(self._chunk_at, range(0, len(self), CHUNK_ROWS)))
 
-    def __getitem__(self, wanted: slice) -> list[RawRow]:
+    def __getitem__(self, wanted: int | slice) -> RawRow | list[RawRow]:
+        if isinstance(wanted, int):
+            return self._chunk_at(wanted - wanted % CHUNK_ROWS)[wanted % CHUNK_ROWS]
         start, stop, _ = wanted.indices(len(self))
         rows = []
         while start < stop:
@@ -53,5 +55,5 @@ class HandedRows:
             data = self._encode(self._rows[first : first + CHUNK_ROWS])
             messages = cast(list[backend.DataRow], backend.BackendParser().feed(data))
             self._first = first
-            self._chunk = [message.values for message in messages]
+            self._chunk = [tuple(message.values) for message in messages]
         return self._chunk

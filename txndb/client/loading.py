@@ -14,18 +14,21 @@ import re
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from decimal import Decimal
-from functools import reduce
+from functools import lru_cache, reduce
 from operator import iadd
 from typing import Any, Final
-from uuid import UUID
+from uuid import UUID, SafeUUID
 
 from txndb.client.errors import DataError, Error, InterfaceError
 from txndb.client.oids import ARRAY_OF, FIRST_DEFINED_OID, RANGES
 from txndb.client.wire import RawResult
 from txndb.client.wrapped import Multirange, Range
+from txndb.encoding.generated import define
 from txndb.exceptions.sqlstate import SqlState
+from txndb.pgwire.row_reader import RawRow
 
 Load = Callable[[bytes], Any]
+RowLoader = Callable[[Sequence[bytes | None]], tuple[Any, ...]]
 
 
 def _json(data: bytes | str) -> object:
@@ -104,6 +107,18 @@ def _load_time(raw: bytes) -> datetime.time:
     return datetime.time.fromisoformat(raw.decode())
 
 
+def _load_uuid(raw: bytes) -> UUID:
+    """Set the attributes as unpickling does, because the constructor's checks would double the cost."""
+    value = object.__new__(UUID)
+    _set_attribute(value, "int", int(raw.replace(b"-", b""), 16))
+    _set_attribute(value, "is_safe", _UNKNOWN_SAFETY)
+    return value
+
+
+_set_attribute: Final = object.__setattr__
+_UNKNOWN_SAFETY: Final = SafeUUID.unknown
+
+
 def _load_inet(raw: bytes) -> object:
     return (ipaddress.ip_interface if b"/" in raw else ipaddress.ip_address)(raw.decode())
 
@@ -122,6 +137,7 @@ def _load_multirange(part: Load) -> Load:
     return lambda raw: Multirange(map(part, re.findall(rb"[\[(][^\[(\])]*[\])]", raw)))
 
 
+_QUOTE: Final = ord('"')
 _ARRAY_TOKEN: Final = re.compile(r'[{},]|"((?:[^"\\]|\\.)*)"|[^{},"]+')
 
 
@@ -129,6 +145,12 @@ def load_array(element: Load) -> Callable[[bytes], list[Any]]:
     """Return a loader that turns arrays of any dimensions into nested lists, without their lower bounds."""
 
     def load(raw: bytes) -> list[Any]:
+        if (
+            raw[:1] == b"{" and raw[1:2] not in b"{}" and _QUOTE not in raw
+        ):  # It has one dimension and no escapes.
+            if element is bytes.decode and b"NULL" not in raw:
+                return raw[1:-1].decode().split(",")
+            return [None if item == b"NULL" else element(item) for item in raw[1:-1].split(b",")]
         root: list[Any] = []
         stack = [root]
         text = raw.decode()
@@ -151,7 +173,7 @@ def load_array(element: Load) -> Callable[[bytes], list[Any]]:
 
 
 _LOADERS: Final[dict[int, Load]] = {
-    16: lambda raw: raw == b"t",
+    16: b"t".__eq__,
     17: _load_bytes,
     20: int,
     21: int,
@@ -166,7 +188,7 @@ _LOADERS: Final[dict[int, Load]] = {
     1184: _load_timestamp,
     1186: _load_interval,
     1700: lambda raw: Decimal(raw.decode()),
-    2950: lambda raw: UUID(raw.decode()),
+    2950: _load_uuid,
     114: _json,
     3802: _json,
     869: _load_inet,
@@ -197,15 +219,25 @@ _BATCH_ROWS: Final = 1024
 """Transposing this many rows at once stays within the processor's cache."""
 
 
-def load_row(loaders: Sequence[Load], row: list[bytes | None]) -> tuple[Any, ...]:
-    """Convert one row, with a loader for each column."""
-    return tuple([None if raw is None else load(raw) for load, raw in zip(loaders, row, strict=True)])
+def row_loader(loaders: Sequence[Load]) -> RowLoader:
+    """Return a function that converts one row, with a loader for each column."""
+    return _row_loader_factory(len(loaders))(*loaders)
 
 
-def load_rows(loaders: Sequence[Load], rows: list[list[bytes | None]]) -> list[tuple[Any, ...]]:
+@lru_cache(maxsize=64)
+def _row_loader_factory(width: int) -> Callable[..., RowLoader]:
+    loaders = "".join(f"load{at}, " for at in range(width))
+    raws = "".join(f"raw{at}, " for at in range(width))
+    values = "".join(f"None if raw{at} is None else load{at}(raw{at}), " for at in range(width))
+    source = f"def bind({loaders}):\n def load(row):\n  ({raws}) = row\n  return ({values})\n return load"
+    factory: Callable[..., RowLoader] = define(source, {}, "bind")
+    return factory
+
+
+def load_rows(loaders: Sequence[Load], rows: list[RawRow]) -> list[tuple[Any, ...]]:
     """Convert rows, with a loader for each column. Most are converted by columns, for which the loops run in C."""
     if len(rows) < _BY_COLUMNS_ROWS_MIN or not loaders:
-        return [load_row(loaders, row) for row in rows]
+        return list(map(row_loader(loaders), rows))
     loaded: list[tuple[Any, ...]] = []
     width = len(loaders)
     for start in range(0, len(rows), _BATCH_ROWS):

@@ -650,13 +650,13 @@ class ProtocolSession:
         with self._track_loss(self.wire, self.wire.status != "I", self._copy_sql):
             await self.wire.finish_copy_in(copy)
 
-    async def receive_copy_data(self, copy: OpenCopy) -> bytes:
-        """Return the next chunk of a COPY's data, or nothing at the end."""
+    async def receive_copy_data(self, copy: OpenCopy) -> list[bytes]:
+        """Return the next chunks of a COPY's data, or none at the end."""
         with self._track_loss(self.wire, self.wire.status != "I", self._copy_sql):
             while not copy.tag:
                 if data := await self.wire.read_copy_chunk(copy.reader):
-                    return data
-        return b""
+                    return [data, *filter(None, self.wire.take_received_chunks())]
+        return []
 
     async def abort_copy(self, copy: OpenCopy) -> None:
         await self._end_copy(copy.reader)

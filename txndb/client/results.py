@@ -9,10 +9,11 @@ from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 from txndb.client import dataframes
 from txndb.client.errors import InterfaceError, ProgrammingError, warn
 from txndb.client.handover import HandedRows
-from txndb.client.loading import Loaders, load_row, load_rows, precision_and_scale
+from txndb.client.loading import Loaders, RowLoader, load_rows, precision_and_scale, row_loader
 from txndb.client.rows import ResultHeader, RowFactory, RowFormat, RowMaker, row_format_of
 from txndb.client.wire import RawResult
 from txndb.pgwire.backend import Column
+from txndb.pgwire.row_reader import RawRow
 
 Row = tuple[Any, ...]
 
@@ -63,7 +64,8 @@ class Results(Generic[C]):
         self._answers: list[RawResult] = []
         self._columns: tuple[Column, ...] | None = None
         self._loaders: list[Callable[[bytes], Any]] = []
-        self._rows: list[list[bytes | None]] = []
+        self._load_row: RowLoader | None = None
+        self._rows: list[RawRow] = []
         self._at = 0
         self._rowcount = -1
         self._tag = ""
@@ -175,6 +177,7 @@ class Results(Generic[C]):
         self._columns = answer.columns
         self._description = None
         self._make_row = None
+        self._load_row = None
         if answer.columns is not None:
             # An application's connection wrapper may have no loaders.
             loaders = getattr(self._open(), "loaders", None) or Loaders()
@@ -218,7 +221,7 @@ class Results(Generic[C]):
             raise ProgrammingError("the last statement did not return a result set")
         return self._columns
 
-    def _take(self, count: int | None = None) -> list[list[bytes | None]]:
+    def _take(self, count: int | None = None) -> list[RawRow]:
         self._must_have_rows()
         rows = self._rows[self._at : None if count is None or count < 0 else self._at + count]
         self._at += len(rows)
@@ -227,8 +230,14 @@ class Results(Generic[C]):
     def _one(self) -> Row | None:
         if self._row_format is not None:
             return next(iter(self._many(1)), None)
-        rows = self._take(1)
-        return load_row(self._loaders, rows[0]) if rows else None
+        self._must_have_rows()
+        at = self._at
+        if at >= len(self._rows):
+            return None
+        self._at = at + 1
+        if self._load_row is None:
+            self._load_row = row_loader(self._loaders)
+        return self._load_row(self._rows[at])
 
     def _many(self, size: int | None) -> list[Row]:
         rows = load_rows(self._loaders, self._take(self.arraysize if size is None else size))
@@ -242,7 +251,7 @@ class Results(Generic[C]):
         return self._many(len(self._rows))
 
     def _texts(self) -> list[tuple[str | None, ...]]:
-        return [tuple([None if raw is None else raw.decode() for raw in row]) for row in self._take()]
+        return load_rows([bytes.decode] * len(self._must_have_rows()), self._take())
 
     def _arrow_table(self) -> Any:
         columns = self._must_have_rows()

@@ -42,6 +42,7 @@ from txndb.host import silence
 from txndb.host.platform import READABLE, WRITABLE, poll, receive_now, send_now
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
+from txndb.pgwire.row_reader import RawRow
 from txndb.text.session_state import STATE_PARAMETER
 from txndb.tls.tunnel import Tunnel, reason_of
 
@@ -92,7 +93,7 @@ class RawResult:
 
     def __init__(self) -> None:
         self.columns: tuple[backend.Column, ...] | None = None
-        self.rows: list[list[bytes | None]] = []
+        self.rows: list[RawRow] = []
         self.tag = ""
         self.suspended = False
         self.copy = ""
@@ -617,6 +618,15 @@ class Wire:
             raise from_fields(reader.error_fields)
         return None
 
+    def take_received_chunks(self) -> list[bytes]:
+        """Return the further chunks that have arrived together with the last one of `read_copy_chunk`."""
+        chunks = []
+        pending = self._pending
+        while pending and type(message := pending[0]) is frontend.CopyData:
+            chunks.append(message.data)
+            pending.popleft()
+        return chunks
+
 
 class _ResultReader:
     """Collects the results and the first error from the server's messages, up to one ReadyForQuery.
@@ -650,7 +660,7 @@ class _ResultReader:
                 if type(message) is backend.DataRows:
                     self._answer.rows += message.rows
                 elif type(message) is backend.DataRow:
-                    self._answer.rows.append(message.values)
+                    self._answer.rows.append(tuple(message.values))
                 elif self.take(message):
                     return
             if self._data_wanted:

@@ -14,7 +14,6 @@ Invariants:
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
 from typing import Any, Final
@@ -40,6 +39,7 @@ from txndb.pgwire.framing import (
     zstring,
 )
 from txndb.pgwire.frontend import CopyData, CopyDone
+from txndb.pgwire.row_reader import RawRow, read_rows
 from txndb.primitives.datum import Datum
 from txndb.resources import limits
 
@@ -258,7 +258,7 @@ class DataRow(msgspec.Struct, frozen=True):
 class DataRows(msgspec.Struct, frozen=True):
     """The values of consecutive DataRow messages, from a parser with `joins_rows`."""
 
-    rows: list[list[bytes | None]]
+    rows: list[RawRow]
 
 
 class ErrorResponse(msgspec.Struct, frozen=True):
@@ -375,41 +375,12 @@ def _data_row(data: bytes, at: int, stop: int) -> BackendMessage:
 
 
 _DATA_ROW: Final = ord("D")
-_unpack_row_start: Final = struct.Struct("!BIHi").unpack_from
-"""Reads a DataRow's type, length and number of values, and the size of its first value."""
 
 
 def _data_rows(data: bytes, start: int, length_max: int) -> tuple[BackendMessage, int]:
-    """The `RunDecoder` of rows, in which a client spends most of its time. It leaves errors to `_data_row`."""
-    rows: list[list[bytes | None]] = []
-    end = min(len(data), start + 1 + length_max)  # No row that ends by here is too long.
-    try:
-        while True:
-            kind, length, count, size = _unpack_row_start(data, start)
-            if kind != _DATA_ROW or not count:
-                return DataRows(rows), start
-            at = start + 11
-            values: list[bytes | None] = []
-            while True:
-                if size >= 0:
-                    stop = at + size
-                    values.append(data[at:stop])
-                elif size == -1:
-                    stop = at
-                    values.append(None)
-                else:
-                    return DataRows(rows), start
-                count -= 1
-                if not count:
-                    break
-                (size,) = unpack_i32(data, stop)
-                at = stop + 4
-            if stop - start != length + 1 or stop > end:
-                return DataRows(rows), start
-            rows.append(values)
-            start = stop
-    except struct.error:  # The data ends within a row.
-        return DataRows(rows), start
+    """The `RunDecoder` of rows. It leaves errors to `_data_row`."""
+    rows, stop = read_rows(data, start, length_max)
+    return DataRows(rows), stop
 
 
 def _fields(data: bytes, at: int, stop: int) -> dict[str, str]:

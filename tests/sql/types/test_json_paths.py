@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import json
 import random
-import sys
 
 import pytest
 
+from tests.support.calls import count_calls
 from txndb.exceptions import SqlError
 from txndb.sql.large_values import PAUSING, UNPAUSED, Pausing
 from txndb.sql.types.json import path, pathcode, pathtext
@@ -119,13 +119,7 @@ def test_filter_on_a_key_takes_one_call_for_each_element():
     document = json.dumps([{"price": number} for number in range(50)])
     text = "$[*] ? (@.price > 100)"
     path.query_array(document, text)
-    events = []
-    sys.setprofile(lambda frame, event, argument: events.append(event))
-    try:
-        path.query_array(document, text)
-    finally:
-        sys.setprofile(None)
-    assert events.count("call") < 2 * 50
+    assert count_calls(lambda: path.query_array(document, text)) < 2 * 50
 
 
 @pytest.mark.parametrize(
