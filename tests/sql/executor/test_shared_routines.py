@@ -59,6 +59,8 @@ SCHEMA = (
     "CREATE TRIGGER counted AFTER INSERT OR DELETE ON likes FOR EACH ROW EXECUTE FUNCTION count_like()",
     """CREATE FUNCTION amount_of(item int) RETURNS int LANGUAGE sql STABLE SECURITY DEFINER
     AS 'SELECT amount FROM stock WHERE id = item'""",
+    "CREATE TABLE codes (id int PRIMARY KEY, code int UNIQUE, n int)",
+    "INSERT INTO codes SELECT g, g FROM generate_series(1, 3000) g",
     "ANALYZE",
 )
 LOOP = "DO $$ BEGIN FOR i IN 1..{} LOOP {} END LOOP; END $$"
@@ -69,7 +71,11 @@ def test_statements_for_200_rows_need_few_requests(monkeypatch):
     world = LeaseWorld()
     world.at(1, *SCHEMA)
     session = world.connect(2)
-    world.execute(session, "SET default_transaction_isolation = 'read committed'", "TABLE stock")
+    world.execute(
+        session,
+        "SET default_transaction_isolation = 'read committed'",
+        "SELECT count(*) FROM stock, codes WHERE false",
+    )
     requests = []
     call = world.node(2).call
     monkeypatch.setattr(world.node(2), "call", lambda *request: requests.append(request) or call(*request))
@@ -83,6 +89,16 @@ def test_statements_for_200_rows_need_few_requests(monkeypatch):
             "MERGE INTO stock USING generate_series(1, 200) g ON id = g + 1000 * (g % 2) "
             "WHEN MATCHED THEN UPDATE SET amount = 5 WHEN NOT MATCHED THEN INSERT VALUES (g + 1000, 0)",
             12,
+        ),
+        (
+            "INSERT INTO codes SELECT -g, g FROM generate_series(1, 200) g ON CONFLICT (code) DO UPDATE SET n = 1",
+            8,
+        ),
+        ("UPDATE stock SET amount = 7 WHERE id IN (SELECT id FROM stock LIMIT 50 FOR UPDATE SKIP LOCKED)", 5),
+        (
+            "SELECT n FROM codes WHERE "
+            + " OR ".join(f"(id = {n} AND n = {n}) OR code = {n}" for n in range(8)),
+            4,
         ),
         ("SELECT amount_of(g) FROM generate_series(1, 200) g", 2),
     ):

@@ -29,7 +29,9 @@ from txndb.sql.executor.writes.absent_keys import lock_absent_keys
 from txndb.sql.executor.writes.writer import txn_of
 from txndb.sql.plan.expr import is_volatile
 from txndb.sql.plan.physical import ConstantRows, InsertPlan
+from txndb.txn.api import Lock
 from txndb.txn.coordinator import Transaction
+from txndb.txn.locked_values import READ_KEYS_MAX
 
 EXECUTION_WORK: Final = 32
 """The cost of one execution, counted in rows of an ordinary operator."""
@@ -164,10 +166,11 @@ class ExecutionSet:
             if executable.only_inserts
             for parent in parents_to_prefetch(_modify_of(executable).target.table, _new_rows(runs), self._x)
         ]
-        if not await txn.prefetch(keys, list(dict.fromkeys(parents))) and not all(
-            isinstance(executable.plan.root, InsertPlan) for executable in by_plan
-        ):
-            raise NotASetError
+        if not await txn.prefetch(keys, list(dict.fromkeys(parents))):
+            # A prefetch does not even wait for a transaction that has ended. A set waits for no other.
+            distinct = list(dict.fromkeys(keys))
+            for first in range(0, len(distinct), READ_KEYS_MAX):
+                await txn.get(distinct[first : first + READ_KEYS_MAX], Lock.EXCLUSIVE)
 
     def _announced_draws(self) -> AbstractContextManager[None]:
         """Let the new rows of all executions share a request to the source of each ordered sequence."""

@@ -75,6 +75,9 @@ async def _claim_in_range(
     response = await _lock_free_keys(locker, descriptor, keys, lock)
     claims.update(dict.fromkeys(response.skipped, Claim.TAKEN))
     has_changed = response.newest > since
+    if response.values and not has_changed:  # The statement is about to read or update these rows.
+        locked = ((key, value) for key, value in zip(keys, response.values, strict=True) if key not in claims)
+        locker.attempt.footprint.cache.add(locked, response.newest)
     locked_rows = group_with_existence_keys(key for key in keys if key not in claims)
     for row_keys in locked_rows:
         if has_changed and len(locked_rows) > 1:  # The response does not say which row has changed.

@@ -247,7 +247,12 @@ class ResultRelation:
                     raise ConcurrentUpdateError
                 return row
             if not index.primary:
-                (value,) = await txn.get([row_key], Lock.EXCLUSIVE)
+                is_read = row_key in locked
+                (value,) = (
+                    [_current_value(row_key, txn, locked)]
+                    if is_read
+                    else await txn.get([row_key], Lock.EXCLUSIVE)
+                )
                 if value is None:
                     raise InternalError(f"index {index.index.name} has an entry that points to a missing row")
             if txn.snapshot is not None:
@@ -268,6 +273,8 @@ class ResultRelation:
         txn = txn_of(x)
         codec = self.codec
         locked = await self._lock_unique_keys(rows, self.unique, txn, conflict)
+        if conflict.updates and len(rows) > 1 and not all(index.primary for index in self.arbiters):
+            locked |= await _lock_and_read(self._conflicting_row_keys(rows, txn, locked), txn)
         changes: list[tuple[Row | None, Row]] = []
         for row in rows:
             existing = await self._find_locked_conflict(row, x, conflict, locked)
@@ -298,6 +305,16 @@ class ResultRelation:
             raise error
         self._queue_upserted(changes, x)
         return [(*stored, existing is not None) for existing, stored in changes]
+
+    def _conflicting_row_keys(self, rows: Rows, txn: Txn, locked: dict[bytes, bytes | None]) -> list[bytes]:
+        """Return the keys of the stored rows that the arbiters' secondary indexes point to, and that are unread."""
+        row_keys = (
+            self.codec.row_key(index, entry)
+            for row in rows
+            for index, key in conflict_keys(row, self.arbiters)
+            if not index.primary and (entry := _current_value(key, txn, locked)) is not None
+        )
+        return [key for key in dict.fromkeys(row_keys) if key not in locked]
 
     def _queue_upserted(self, changes: list[tuple[Row | None, Row]], x: ExecContext) -> None:
         """Queue the checks of inserted and updated rows, each given with its previous version or None."""

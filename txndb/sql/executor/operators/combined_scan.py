@@ -11,6 +11,7 @@ from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.scan import Fetcher, SpanScan
 from txndb.sql.executor.operators.sort import INPUT_ORDER, KEY_BYTES, in_order
 from txndb.sql.executor.spill.accounts import MemoryAccount
+from txndb.txn.api import Span
 
 
 class Combination(Struct, eq=False):
@@ -52,18 +53,18 @@ async def _keys(
     """Return the primary keys that `source` finds, restricted to `among` if given, or None if they exceed
     the budget.
     """
-    found: set[bytes] = set()
     if isinstance(source, SpanScan):
-        async for entries in source.batches(x):
-            keys = source.primary_keys(entries)
-            before = len(found)
-            found.update(keys if among is None else among.intersection(keys))
-            await x.yield_to_loop(len(keys))
-            if among is None and hold.add(KEY_BYTES * (len(found) - before) + sum(map(len, keys))):
-                return None
-        return found
+        return await _keys_of_entries(x, hold, source, source.batches(x), among)
     if source.is_union:
-        for member in source.members:
+        found: set[bytes] = set()
+        others, spans_by_index = _with_shared_spans(x, source.members)
+        for scan, spans in spans_by_index.values():
+            if (
+                more := await _keys_of_entries(x, hold, scan, _entries(x, scan, sorted(spans)), among)
+            ) is None:
+                return None
+            found |= more
+        for member in others:
             if (more := await _keys(x, hold, member, among)) is None:
                 return None
             found |= more
@@ -75,3 +76,57 @@ async def _keys(
         elif not among:
             break
     return among
+
+
+def _with_shared_spans(
+    x: ExecContext, members: list[SpanScan | Combination]
+) -> tuple[list[SpanScan | Combination], dict[int, tuple[SpanScan, set[Span]]]]:
+    """Collect the spans of a union by index, so that they share their requests. Return the other members too.
+
+    A member that EXPLAIN ANALYZE measures is of another class, and runs alone.
+    """
+    others = []
+    spans_by_index: dict[int, tuple[SpanScan, set[Span]]] = {}
+    for member in members:
+        if type(member) is SpanScan and member.bounds.is_single:
+            x.env.scans[member.bounds.target] += 1
+            _, spans = spans_by_index.setdefault(member.bounds.index.id, (member, set()))
+            spans.update(member.bounds.listed((), x) or ())
+        else:
+            others.append(member)
+    return others, spans_by_index
+
+
+async def _entries(x: ExecContext, scan: SpanScan, spans: list[Span]) -> AsyncIterator[Rows]:
+    if spans:
+        async for page in scan.pages_of(x, _disjoint(spans), 0):
+            yield scan.entries.page(x, page)
+
+
+def _disjoint(spans: list[Span]) -> list[Span]:
+    """Merge those of the sorted spans that overlap."""
+    merged = spans[:1]
+    for start, end in spans[1:]:
+        if start <= merged[-1][1]:
+            merged[-1] = merged[-1][0], max(end, merged[-1][1])
+        else:
+            merged.append((start, end))
+    return merged
+
+
+async def _keys_of_entries(
+    x: ExecContext,
+    hold: MemoryAccount,
+    scan: SpanScan,
+    batches: AsyncIterator[Rows],
+    among: set[bytes] | None,
+) -> set[bytes] | None:
+    found: set[bytes] = set()
+    async for entries in batches:
+        keys = scan.primary_keys(entries)
+        before = len(found)
+        found.update(keys if among is None else among.intersection(keys))
+        await x.yield_to_loop(len(keys))
+        if among is None and hold.add(KEY_BYTES * (len(found) - before) + sum(map(len, keys))):
+            return None
+    return found

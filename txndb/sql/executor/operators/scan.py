@@ -267,7 +267,7 @@ class SpanScan(Operator):
                     spans[at] = (start, last) if self.reverse else (last + b"\0", end)
                 size = size - count if exact else size * GROWTH if size * GROWTH < PAUSE_ROWS else 0
             if at < len(spans):
-                async for page in self._pages(x, spans[at:], size):
+                async for page in self.pages_of(x, spans[at:], size):
                     if entries := self.entries.page(x, page):
                         yield entries
 
@@ -282,7 +282,7 @@ class SpanScan(Operator):
                         yield entries
                 size = max(0, size - len(values))
 
-    async def _pages(self, x: ExecContext, spans: list[Span], limit: int) -> AsyncIterator[bytes]:
+    async def pages_of(self, x: ExecContext, spans: list[Span], limit: int) -> AsyncIterator[bytes]:
         """Yield pages of concatenated index entries, with up to `limit` entries of each span."""
         pages = self.pages if not self.reverse or _is_snapshot_span(x, spans) else None
         if pages is not None and not limit and x.view.can_push_down(spans[0][0], spans[-1][1]):
