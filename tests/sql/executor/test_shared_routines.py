@@ -4,11 +4,13 @@ from random import Random
 
 import pytest
 
+import txndb
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.fuzz.budget import seeds
 from tests.support.sql import routine_scripts as scripts
 from tests.support.sql.harness import Database, run_async
 from txndb.exceptions import TxndbError
+from txndb.ranges import api
 
 LEVELS = ("SERIALIZABLE", "READ COMMITTED", "REPEATABLE READ")
 
@@ -121,6 +123,32 @@ def test_loop_that_meets_a_lock_waits_without_holding_the_rows_of_later_rounds(l
     world.execute(holder, "SELECT FROM stock WHERE id = 6 FOR UPDATE NOWAIT", "COMMIT")
     world.finish(loop)
     assert world.at(1, "SELECT sum(amount) FROM stock") == [(41,)]
+
+
+def test_sequence_value_is_drawn_after_the_locks_of_earlier_statements():
+    world = LeaseWorld()
+    world.at(1, *SCHEMA[:2], "CREATE TABLE ledger (id serial PRIMARY KEY, item int, node int)")
+    booking = TAKE + "INSERT INTO ledger (item, node) VALUES (i, {});"
+    session = world.connect(2)
+    gate = world.hold_requests(2, lambda request: isinstance(request, api.Prefetch))
+    later = world.start(session.execute(LOOP.format(5, booking.format(2))))
+    world.wait(0.2)
+    world.at(3, LOOP.format(1, booking.format(3)))
+    gate.set()
+    world.finish(later)
+    assert world.at(1, "SELECT node FROM ledger WHERE item = 1 ORDER BY id") == [(3,), (2,)]
+
+
+def test_copy_names_the_line_of_a_duplicate_among_rows_with_triggers():
+    with txndb.connect(":memory:", autocommit=True) as connection:
+        for sql in SCHEMA[:6]:
+            connection.execute(sql)
+        with (
+            pytest.raises(txndb.IntegrityError) as error,
+            connection.cursor().copy("COPY likes FROM STDIN") as copy,
+        ):
+            copy.write("1\t1\t1\n2\t1\t2\n3\t1\t1\n4\t1\t4\n")
+        assert "line 3" in error.value.diag.context
 
 
 def test_error_of_a_write_ends_a_loop_that_would_otherwise_compute_forever():

@@ -14,6 +14,7 @@ from txndb.exceptions import SqlError
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.by_key.access import NeedsExecutorError
+from txndb.sql.executor.by_key.plans import KeyedPlan
 from txndb.sql.executor.by_key.run import KeyedRun, KeyedView
 from txndb.sql.executor.constraints.constraint_queue import run_after_checks
 from txndb.sql.executor.constraints.foreign_keys import parents_to_prefetch
@@ -118,21 +119,16 @@ class ExecutionSet:
         x = self._x
         view = cast(KeyedView, x.view)
         txn = cast(Transaction, x.txn)
-        runs: list[KeyedRun] = []
-        keys = []
-        by_plan: dict[Executable, list[KeyedRun]] = {executable: [] for executable in self._executables}
-        with self._announced_draws():
-            for executable, params in self._executions:
-                self.failed_at = len(runs)
-                plan = executable.by_key
-                assert plan is not None and plan.first_keys is not None
-                run = KeyedRun(plan, params, x.env, x.work.block, txn, view, x.work)
-                keys += plan.first_keys(run)
-                self._hold(run.new_rows or [])
-                runs.append(run)
-                by_plan[executable].append(run)
-        self.failed_at = 0
-        await self._lock_first_keys(keys, by_plan)
+        runs = [
+            KeyedRun(cast(KeyedPlan, executable.by_key), params, x.env, x.work.block, txn, view, x.work)
+            for executable, params in self._executions
+        ]
+        # A value from a sequence or a clock must follow the locks of earlier statements, so it follows those of all.
+        volatile = list(filter(_is_volatile, self._executables))
+        if len(self._executables) > 1 and not all(executable.only_inserts for executable in volatile):
+            raise NotASetError
+        await self._lock_first_keys(runs, [one for one in self._executables if one not in volatile])
+        await self._lock_first_keys(runs, volatile)
         if (read_committed := read_committed_view(x.view)) is not None:
             read_committed.restart()
         outcomes: Outcomes = []
@@ -149,22 +145,38 @@ class ExecutionSet:
         self.failed_at = 0
         return outcomes
 
-    async def _lock_first_keys(self, keys: list[bytes], by_plan: dict[Executable, list[KeyedRun]]) -> None:
+    async def _lock_first_keys(self, runs: list[KeyedRun], executables: list[Executable]) -> None:
+        """Compute and lock the first keys of the executions of some plans."""
+        if not executables:
+            return
         txn = txn_of(self._x)
+        keys = []
+        by_plan: dict[Executable, list[KeyedRun]] = {executable: [] for executable in executables}
+        with self._announced_draws() if _is_volatile(executables[0]) else nullcontext():
+            for at, (executable, _) in enumerate(self._executions):
+                if executable in by_plan:
+                    assert executable.by_key is not None and executable.by_key.first_keys is not None
+                    self.failed_at = at
+                    keys += executable.by_key.first_keys(runs[at])
+                    self._hold(runs[at].new_rows or [])
+                    by_plan[executable].append(runs[at])
+        self.failed_at = 0
         conflicts = [_modify_of(executable).dml.conflict for executable in by_plan]
         if txn.no_wound and any(conflict is not None and not conflict.updates for conflict in conflicts):
-            if len(by_plan) > 1:  # Another statement may remove a row that DO NOTHING has found.
+            if len(self._executables) > 1:  # Another statement may remove a row that DO NOTHING has found.
                 raise NotASetError
-            ((executable, runs),) = by_plan.items()
+            (executable,) = executables
             existing = await lock_absent_keys(txn, _modify_of(executable).target.keys_by_row(_new_rows(runs)))
             for run in runs:
                 run.existing_keys = existing
             return
         parents = [
             parent
-            for executable, runs in by_plan.items()
+            for executable, own_runs in by_plan.items()
             if executable.only_inserts
-            for parent in parents_to_prefetch(_modify_of(executable).target.table, _new_rows(runs), self._x)
+            for parent in parents_to_prefetch(
+                _modify_of(executable).target.table, _new_rows(own_runs), self._x
+            )
         ]
         if not await txn.prefetch(keys, list(dict.fromkeys(parents))):
             # A prefetch does not even wait for a transaction that has ended. A set waits for no other.
@@ -191,6 +203,10 @@ class ExecutionSet:
 
 def _modify_of(executable: Executable) -> ModifyTable:
     return cast(ModifyTable, executable.operator)
+
+
+def _is_volatile(executable: Executable) -> bool:
+    return executable.plan.has_effects or executable.plan.calls_volatile
 
 
 def _new_rows(runs: Sequence[KeyedRun]) -> Rows:

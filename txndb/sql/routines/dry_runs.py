@@ -10,15 +10,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import compress
 from operator import is_not
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import FunctionDesc
 from txndb.sql.catalog.virtual import session_of
-from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.execution_sets import may_run_as_set
 from txndb.sql.executor.routine_runtime import NeedsRealRunError, routines_of
 from txndb.sql.executor.spill.sizes import BATCH_BYTES, value_bytes
+from txndb.sql.routines.compiled import PlannedStatement
 from txndb.sql.types import EvalContext
 
 STATEMENTS_MAX: Final = 128
@@ -39,12 +39,8 @@ class Circumstances(NamedTuple):
     trigger_depth: int
 
 
-class Planned(Protocol):
-    found: Executable
-
-
 class NotedStatement(NamedTuple):
-    planned: Planned
+    planned: PlannedStatement
     values: Sequence[Datum]
     must_change_one_row: bool
     """Whether its routine may have relied on that, through FOUND or ROW_COUNT."""

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 from functools import partial
 from itertools import islice
-from typing import Final, Generic, NamedTuple, TypeVar, cast
+from typing import Final, Generic, NamedTuple, TypeVar
 
 from txndb.exceptions import SqlError, drop_tracebacks
 from txndb.sql.bridge import wait
@@ -20,7 +20,6 @@ from txndb.sql.executor.execution_sets import ExecutionSet, NotASetError
 from txndb.sql.executor.routine_runtime import Checkpoint, NeedsRealRunError, routines_of
 from txndb.sql.executor.spill.sizes import in_batches
 from txndb.sql.routines.call_stack import CallStack
-from txndb.sql.routines.compiled import PlannedStatement
 from txndb.sql.routines.dry_runs import (
     STATEMENTS_MAX,
     Circumstances,
@@ -149,15 +148,12 @@ class SharedRounds(Generic[Item, Exit]):
         with ExitStack() as stack:
             try:
                 self._enter(dry_run.circumstances, stack)
-                plans = [
-                    cast(PlannedStatement, planned)
-                    for planned in dict.fromkeys(s.planned for s in dry_run.statements)
-                ]
+                plans = {statement.planned.found: statement.planned for statement in dry_run.statements}
                 if call_stack.context.info.role_id != dry_run.circumstances.role_id or not all(
-                    map(call_stack.is_current, plans)
+                    map(call_stack.is_current, plans.values())
                 ):
                     return 0
-                executions = [call_stack.execution(planned.found, ()) for planned in plans]
+                executions = [call_stack.execution(found, ()) for found in plans]
             except SqlError as error:
                 drop_tracebacks(error)
                 return 0
@@ -166,9 +162,7 @@ class SharedRounds(Generic[Item, Exit]):
             together = ExecutionSet(
                 [(s.planned.found, s.values) for s in dry_run.statements], execution.exec_context
             )
-            by_key = all(
-                may_run_by_key(call_stack.context, call_stack.block, planned.found) for planned in plans
-            )
+            by_key = all(may_run_by_key(call_stack.context, call_stack.block, found) for found in plans)
 
             async def run() -> bool:
                 waiting = call_stack.block.deferred.waiting

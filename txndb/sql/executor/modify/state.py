@@ -130,7 +130,7 @@ class _Change(NamedTuple):
     new: Row | None
     reported: tuple[Row | None, Row | None]
     """The old and the new row for `_finish_row`."""
-    number: int
+    number: int | None
     """The position of its input row in the batch."""
 
 
@@ -158,7 +158,7 @@ class ModifyState:
         self._held_bytes = 0
         self._is_mixed = False
         """Whether the held rows differ in their tables or events."""
-        self._number = 0
+        self._number: int | None = 0
         """The position in its batch of the input row that is being processed, or whose write has failed."""
         self._rows_ahead = max(1, READ_KEYS_MAX // max(1, len(dml.target.unique)))
         """For how many new rows the keys are locked together. The transaction forgets the values of a larger read."""
@@ -286,7 +286,8 @@ class ModifyState:
             try:
                 await state.write(event, old, [change.new for change in changes if change.new is not None], x)
             except SqlError as error:
-                self._number = changes[error.row or 0].number
+                is_known = error.row is not None or len(changes) == 1
+                self._number = changes[error.row or 0].number if is_known else None
                 error.row = None
                 raise
             for change in changes:

@@ -83,7 +83,7 @@ class CompiledDml:
         layout = plan.layout if isinstance(plan, InsertPlan) else plan.input.layout
         if isinstance(plan, InsertPlan) and plan.conflict is not None:
             layout = layout | {plan.conflict.was_updated_id: self.width}
-        self._late_exprs = (*(test for _, test in views), *(plan.returning or ()))
+        self._returned = plan.returning or ()
         self.returns_changes = plan.change_layout is not None
         if plan.change_layout is not None:
             prefix_width = 1 + 2 * (1 + self.width)
@@ -95,8 +95,8 @@ class CompiledDml:
     @cached_property
     def may_hold_rows(self) -> bool:
         """Whether no clause can tell if the earlier rows have been written yet."""
-        exprs = [*self._late_exprs, *(expr for action in self.actions for expr in action.exprs)]
-        return self.conflict is None and not self.target.is_view and not may_see_rows(exprs)
+        exprs = [*self._returned, *(expr for action in self.actions for expr in action.exprs)]
+        return not (self.conflict or self.target.is_view or self.check_options or may_see_rows(exprs))
 
     def matched_keys(self, rows: Rows) -> list[bytes]:
         """Return the primary keys of the target's rows in the input of MERGE. An unmatched source row has none."""
