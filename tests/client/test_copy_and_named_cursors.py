@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import cProfile
 import datetime
 from contextlib import closing
 from decimal import Decimal
@@ -11,7 +12,6 @@ import psycopg
 import pytest
 
 import txndb
-from tests.support.calls import count_calls
 from tests.support.client.fixtures import Connect
 from txndb import aio
 from txndb.sqlalchemy.connections import new_streaming_cursor
@@ -179,6 +179,12 @@ def test_fetchmany_with_a_negative_size_returns_all_remaining_rows(embedded):
             cursor.execute("SELECT generate_series(1, 4)")
             assert cursor.fetchone() == (1,)
             assert cursor.fetchmany(-1) == [(2,), (3,), (4,)]
+
+
+def count_calls(work) -> int:
+    profile = cProfile.Profile(builtins=False)
+    profile.runcall(work)
+    return sum(entry.callcount for entry in profile.getstats())
 
 
 def test_copy_takes_few_calls_for_each_row(own) -> None:
