@@ -268,6 +268,8 @@ class PhysicalPlanner:
         raise InternalError(f"no physical operator for {type(node).__name__}")
 
     def _function_rows(self, node: lo.FunctionScan) -> float:
+        if node.scalar is not None:
+            return 1.0
         values = self._estimator.values
         kinds = [arg.type.kind for arg in node.args]
         if node.name == "generate_series" and kinds == [ValueKind.INT, ValueKind.INT]:

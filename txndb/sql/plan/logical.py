@@ -13,6 +13,7 @@ import msgspec
 
 from txndb.exceptions import sql_error
 from txndb.exceptions.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.primitives.kinds import Kind
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import TableDesc
@@ -20,7 +21,7 @@ from txndb.sql.catalog.hierarchy import Hierarchy, Shape
 from txndb.sql.catalog.partition_bounds import PartitionBounds
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.parse.lists import RowList
-from txndb.sql.plan.expr import OUTER_PARAM, Aggregate, Col, Expr, Param, WindowCall, is_volatile, walk
+from txndb.sql.plan.expr import OUTER_PARAM, Aggregate, Call, Col, Expr, Param, WindowCall, is_volatile, walk
 from txndb.txn.api import Lock
 
 
@@ -207,6 +208,20 @@ class FunctionScan(Logical, frozen=True, eq=False):
     args: tuple[Expr, ...]
     ordinality: bool = False
     lockstep: tuple[tuple[str, int, int], ...] = ()
+
+    @property
+    def scalar(self) -> Expr | None:
+        """The only value of the only row, if the function does not return a set."""
+        if len(self.args) == len(self.columns) == 1 and not self.ordinality:
+            (call,) = self.args
+            if isinstance(call, Call) and call.fn is as_single_row:
+                return call.args[0]
+        return None
+
+
+def as_single_row(value: Datum) -> list[tuple[Datum]]:
+    """Make the rows of a `FunctionScan` from the result of a scalar function."""
+    return [(value,)]
 
 
 class ValuesRows(Logical, frozen=True, eq=False):

@@ -30,7 +30,7 @@ from txndb.sql.catalog.descriptors import FunctionDesc
 from txndb.sql.functions.json_records import ROW_FUNCTIONS
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Expr, SetCall
-from txndb.sql.plan.logical import FunctionScan, Logical, Project, ValuesRows
+from txndb.sql.plan.logical import FunctionScan, Logical, Project, ValuesRows, as_single_row
 from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.core import INT8, RECORD, TEXT, SqlType, row_type
 from txndb.sql.types.nested.records import Record, field_types
@@ -178,7 +178,7 @@ def _of_user(
 
 
 def _one_row(value: Expr, name: str) -> _Rows:
-    rows = Call(RECORD, name, (value,), lambda given: [(given,)], None, False, "s")
+    rows = Call(RECORD, name, (value,), as_single_row, None, False, "s")
     return _Rows(CATALOG_ROWS, (rows,), [(value.type, name)])
 
 

@@ -20,6 +20,7 @@ from txndb.sql.optimizer.rules.push_limits import push_limits
 from txndb.sql.optimizer.rules.remove_joins import remove_joins
 from txndb.sql.optimizer.rules.semi_joins import semi_joins
 from txndb.sql.optimizer.rules.simplify_outer_joins import simplify_outer_joins
+from txndb.sql.optimizer.rules.single_row_joins import single_row_joins
 from txndb.sql.optimizer.rules.transitive_equalities import transitive_equalities
 from txndb.sql.plan.logical import Aggregation, Apply, Join, Limit, Logical, walk_plan
 
@@ -29,6 +30,7 @@ RULES: Final[tuple[tuple[Callable[[Logical], Logical], type[Logical]], ...]] = (
     (ctid_lookups, Logical),
     (push_filters, Logical),
     (simplify_outer_joins, Join),
+    (single_row_joins, Join),
     (min_max, Aggregation),
     (push_limits, Limit),
     (prune_columns, Apply),
