@@ -5,7 +5,8 @@ from __future__ import annotations
 from random import Random
 from unittest.mock import patch
 
-from txndb.sql.types.search import matching, queries, vectors
+from txndb.sql.types.search import matching, queries, vectors, words
+from txndb.text import regex
 
 LEXEMES = ("a", "ab", "abc", "a b", "a ", "a'", "b 'a", "b 'a':1 ", "a\\", ":1 ", "'a", "1", "é", "b\n")
 
@@ -22,6 +23,7 @@ def test_text_search_matches_and_ranks_a_partly_parsed_tsvector_like_a_fully_par
             (lexeme, {rng.randint(1, 9): rng.randrange(4) for _ in range(rng.randrange(3))})
             for lexeme in rng.sample(LEXEMES, rng.randrange(len(LEXEMES)))
         )
+        assert vectors.lexemes_of(vector) == list(vectors.load(vector))
         terms = [
             rng.choice(("", "", "!")) + vectors.quoted(lexeme) + rng.choice(("", ":*", ":AB"))
             for lexeme in rng.choices(LEXEMES, k=rng.randint(1, 3))
@@ -31,3 +33,13 @@ def test_text_search_matches_and_ranks_a_partly_parsed_tsvector_like_a_fully_par
         with patch.object(matching, "_beginnings", lambda _: None):
             expected = _results(vector, query, method)
         assert _results(vector, query, method) == expected, (vector, query)
+
+
+def test_trying_plain_words_first_changes_no_token() -> None:
+    plain = regex.compile(f"(?P<word>(?!)) | {words._TOKEN}", regex.VERBOSE | regex.DOTALL)
+    parts = [*"abe1é .,;!?)-_/@:~<>&\n+", " ", "ab", "com", "://", "<style>", "</style>", "\u0301", "\xa0"]
+    rng = Random(1)
+    for _ in range(3000):
+        text = "".join(rng.choices(parts, k=rng.randrange(12)))
+        expected = [(match.span(), match.lastgroup) for match in plain.finditer(text)]
+        assert [(match.span(), match.lastgroup) for match in words._split(text)] == expected, text

@@ -49,7 +49,7 @@ def terms_of(family: str, type_: SqlType) -> Callable[[Datum], Terms]:
             return lambda value: [encode_key((kind,), (form(value),))]
         return lambda value: [encode_key((kind,), (form(i),)) for i in elements(value) if i is not None]
     if family == "lexemes":
-        return lambda value: list(map(str.encode, vectors.load(value)))
+        return lambda value: list(map(str.encode, vectors.lexemes_of(value)))
     return {"jsonb paths": _scalars, "trigrams": _trigrams, "ltree": _path_terms}.get(
         family, _scalars_and_keys
     )

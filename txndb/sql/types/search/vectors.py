@@ -31,6 +31,7 @@ Places = dict[int, int]
 Vector = dict[str, Places]
 
 WEIGHTS: Final = "DCBA"
+_WEIGHT_SUFFIXES: Final = ("", *WEIGHTS[1:])
 POSITION_MAX: Final = 16383
 LEXEME_BYTES_MAX: Final = 2046
 _PLACES_MAX: Final = 256
@@ -90,6 +91,14 @@ def load(value: str) -> Vector:
     return dict(_entries(value))
 
 
+def lexemes_of(value: str) -> list[str]:
+    """Return the lexemes of a value, without parsing their positions."""
+    if len(value) > CACHED_LENGTH_MAX:
+        return list(load(value))
+    pause(len(value) // 32)
+    return [unquoted(lexeme) for lexeme, _ in _STORED_ENTRY.findall(value)]
+
+
 def load_part(value: str, beginnings: Iterable[str]) -> Vector:
     """Parse only those entries of a value that begin in one of these ways.
 
@@ -127,14 +136,13 @@ def make(entries: Iterable[tuple[str, Places]], places_max: int = _PLACES_MAX) -
         raise sql_error(
             SqlState.PROGRAM_LIMIT_EXCEEDED, f"string is too long for tsvector (max {_BYTES_MAX} bytes)"
         )
-    return " ".join(
-        quoted(lexeme)
-        + ":" * bool(places)
-        + ",".join(
-            f"{at}{WEIGHTS[weight] if weight else ''}" for at, weight in sorted(places.items())[:places_max]
-        )
-        for lexeme, places in paced(paced_sort(merged.items(), itemgetter(0)))
-    )
+    ordered = paced(paced_sort(merged))
+    return " ".join([quoted(lexeme) + _places_text(merged[lexeme], places_max) for lexeme in ordered])
+
+
+def _places_text(places: Places, places_max: int) -> str:
+    texts = [f"{at}{_WEIGHT_SUFFIXES[places[at]]}" for at in sorted(places)[:places_max]]
+    return ":" + ",".join(texts) if texts else ""
 
 
 def canonical(text: str) -> str:

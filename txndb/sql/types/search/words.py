@@ -31,7 +31,7 @@ _HOST: Final = rf"{_LABELS}\.[a-z]{{2,}}+(?![0-9])(?::[0-9]++)?"
 _NAME: Final = r"[a-z0-9_][a-z0-9_-]*+"
 _STEP: Final = rf"(?:/(?:\.\.?/)*(?:[.~]?{_NAME}|\.\.(?=\s|\Z))|\.{_NAME})"
 _TOKEN: Final = rf"""
-    <(script|style)\b[^<>]*+>.*?(?:</\1>|\Z) | <!--.{{0,2000}}?--> | &(?:[a-z:_][\w:.-]*+|\#[0-9]++|\#x[0-9a-f]++);
+    <(script|style)\b[^<>]*+>.*?(?:</\2>|\Z) | <!--.{{0,2000}}?--> | &(?:[a-z:_][\w:.-]*+|\#[0-9]++|\#x[0-9a-f]++);
   | <(?:/?[a-z:_][\w:.-]*+(?=[\s>]|/>)|!d|\?x)(?:[a-z0-9=_\#/:.&?%~\s-]|"[^"]*+"|'[^']*+')*+>
   | [a-z]++://
   | (?P<sfloat>[+-]?[0-9]++(?:\.[0-9]++)?e[+-]?[0-9]++) | (?P<email>(?:{_LABELS}|(?=[a-z]*[0-9]){_WORD})@{_HOST})
@@ -42,6 +42,8 @@ _TOKEN: Final = rf"""
   | (?P<word>{_WORD})
   | (?P<uint>[0-9]++) | (?P<file>(?<![^a-z0-9>])(?:~{_NAME}{_STEP}*+|\.\.(?=\s|\Z)))
 """
+_PLAIN_WORD: Final = r"(?P<word>[a-z][a-z0-9]*+)(?=[\s,;!?)]|\.?\Z|\.\s)"
+"""A word that no other kind of token can begin with. Most are, and trying this first is several times faster."""
 _UNTIMED_CHARACTERS_MAX: Final = 256
 _WORD_STEPS: Final = 10
 """Stemming a new word takes far longer than a step, but it must count the same whether it is cached or not."""
@@ -49,7 +51,7 @@ _WORD_STEPS: Final = 10
 
 @cache
 def _tokens() -> regex.Pattern[str]:
-    return regex.compile(_TOKEN, regex.VERBOSE | regex.DOTALL)
+    return regex.compile(rf"(?![\s,])(?:{_PLAIN_WORD} | {_TOKEN})", regex.VERBOSE | regex.DOTALL)
 
 
 def _split(text: str) -> Iterator[regex.Match[str]]:
