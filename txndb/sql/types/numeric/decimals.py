@@ -253,14 +253,8 @@ def _leading_group(value: Decimal) -> tuple[int, int]:
     """
     if not value:
         return 0, 0
-    adjusted = value.adjusted()
-    weight = adjusted // 4
-    width = adjusted - 4 * weight + 1
-    digits = value.as_tuple().digits[:width]
-    first = 0
-    for digit in digits:
-        first = first * 10 + digit
-    return weight, first * 10 ** (width - len(digits))
+    weight = value.adjusted() // 4
+    return weight, abs(int(value.scaleb(-4 * weight, _SCALED)))
 
 
 def division_scale(a: Decimal, b: Decimal) -> int:

@@ -8,7 +8,7 @@ from functools import cache, partial
 from string import ascii_lowercase, ascii_uppercase
 from typing import Final
 
-from txndb.sql.large_values import CACHED_LENGTH_MAX, FEW_PARTS, joined
+from txndb.sql.large_values import CACHED_LENGTH_MAX, CHUNK_PARTS, FEW_PARTS, joined
 from txndb.sql.types import icu
 
 
@@ -52,7 +52,12 @@ def _single(character: str, mapped: str) -> str:
 
 def initcap(value: str) -> str:
     """Each word's first letter in upper case, the others in lower case."""
+    if len(value) <= CHUNK_PARTS and value.isascii():  # For `title`, a digit ends a word.
+        return _CAPITAL_AFTER_DIGIT.sub(lambda pair: pair[0].lower(), value.title())
     return joined("", _capitalized(value))
+
+
+_CAPITAL_AFTER_DIGIT: Final = re.compile("[0-9][A-Z]")
 
 
 def _capitalized(value: str) -> Iterator[str]:

@@ -323,24 +323,25 @@ def format_sql(template: str, arguments: list[str | None]) -> str:
         progress.add(PART_BYTES)
         out.append(template[at : found.start()])
         at = found.end()
-        kind = found["kind"]
+        position, flag, given, kind = found.groups()
         if kind == "%":
             out.append("%")
             continue
         if kind not in ("s", "I", "L"):
             raise _bad_specifier(kind)
-        given = (take(found["width"][1:-1]) if "*" in found["width"] else found["width"]) or "0"
-        if not re.fullmatch("-?[0-9]+", given):
-            raise sql_error(
-                SqlState.INVALID_TEXT_REPRESENTATION, f'invalid input syntax for type integer: "{given}"'
-            )
-        text = _formatted(kind, take(found["position"]))
-        width = _format_number(given.lstrip("-"))
+        if "*" in given:
+            given = take(given[1:-1]) or "0"
+            if not re.fullmatch("-?[0-9]+", given):
+                raise sql_error(
+                    SqlState.INVALID_TEXT_REPRESENTATION, f'invalid input syntax for type integer: "{given}"'
+                )
+        text = _formatted(kind, take(position))
+        width = _format_number(given.lstrip("-")) if given else 0
         length += max(width, len(text))
         if length > CACHED_LENGTH_MAX:
             _bounded(length)
             progress.add(max(width, len(text)) * character_bytes(text))
-        out.append(text.ljust(width) if found["flag"] or given[0] == "-" else text.rjust(width))
+        out.append(text.ljust(width) if flag or given[:1] == "-" else text.rjust(width))
     return join("", [*out, template[at:]])
 
 
