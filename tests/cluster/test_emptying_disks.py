@@ -127,7 +127,7 @@ def test_advisory_locks_count_toward_the_share_of_the_reserve(monkeypatch) -> No
     monkeypatch.setattr(disk_reserve, "SHARE_BYTES", 2 * disk_reserve.WRITE_BYTES)
     world = _world()
     world.at(1, "CREATE ROLE filler", "CREATE ROLE boss SUPERUSER")
-    locks = [f"SELECT pg_advisory_xact_lock({number})" for number in range(3)]
+    locks = [f"SELECT pg_advisory_lock({number}), pg_advisory_unlock({number})" for number in range(3)]
     session = world.connect(1)
     world.execute(session, "SET SESSION AUTHORIZATION filler", *locks, "SELECT pg_advisory_lock(7)")
     _fill_disks(world)

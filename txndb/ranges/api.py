@@ -520,6 +520,17 @@ class Escalate(msgspec.Struct, frozen=True, array_like=True, tag=31):
     mode: int
 
 
+class LockVacant(Get, frozen=True, array_like=True, tag=45):
+    """Lock the existence keys `keys` in order, without waiting (rule K17).
+
+    It stops at the first whose lock is not free, or whose row has a value or a lock. That key and the later ones are
+    answered as `skipped`.
+    """
+
+    number: int = 0
+    """Continues the numbers of `DowngradeLocks`. A delayed duplicate takes no new lock."""
+
+
 class Prefetch(msgspec.Struct, frozen=True, array_like=True, tag=40):
     """Lock `keys` exclusively and read them, and lock `existence_keys` shared (rule K12).
 
@@ -602,6 +613,7 @@ Request = (
     | FindInDoubt
     | Escalate
     | Prefetch
+    | LockVacant
     | Withdraw
     | PackedIngest
     | FinishIngest
@@ -622,7 +634,7 @@ class Values(msgspec.Struct, frozen=True, array_like=True, tag=1):
     newest: Timestamp
     """If the request only locks, this is the range's highest timestamp (rule K13)."""
     skipped: tuple[bytes, ...] = ()
-    """The keys that SKIP_LOCKED left out. Their values are None."""
+    """The keys that SKIP_LOCKED or a `LockVacant` left out. Their values are None."""
     waited: bool = False
     """The attempt has had to wait for a lock in this range."""
     is_escalated: bool = False

@@ -33,5 +33,7 @@ class Since:
     """That extension may be installed, and stored definitions may call its functions."""
     ONE_CATALOG: Final = 23
     """A stored definition may read the former columns of the catalog, and its functions whose columns have changed."""
+    ADVISORY_LOCKS_IN_MEMORY: Final = 23
+    """A transaction's advisory lock needs no row, because all nodes look for it in the lock table too."""
     CRON_BACKLOG: Final = 23
     """A run of pg_cron may start although cron.job_schedule cannot be written, because all nodes read the backlog."""

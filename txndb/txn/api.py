@@ -406,6 +406,18 @@ class Txn(ReadView, Protocol):
         Return None, and do nothing, if that is not possible or the row can be read without a request.
         """
 
+    async def lock_vacant(self, keys: Sequence[bytes], lock: Lock) -> int:
+        """Lock the existence keys of the first few of these rows, without waiting, and return how many (rule K17).
+
+        It stops at a row that has a value or a writer, or whose existence key is not free, and at the end of a range.
+        """
+
+    async def unlock_vacant(self, keys: Sequence[bytes]) -> None:
+        """Release locks of `lock_vacant`, and those of its abandoned requests. Raise `RetryError` if one was lost."""
+
+    def commit_beside(self, companion: Txn) -> None:
+        """Commit the writes only if `companion` holds its locks until the commit timestamp (rule K17)."""
+
     def expect_absent(self, keys: Sequence[bytes]) -> None:
         """Commit only if these keys have no stored value. `commit` locks them EXCLUSIVE and checks that, and raises
         `KeyExistsError` otherwise."""

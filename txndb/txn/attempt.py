@@ -60,6 +60,8 @@ class Attempt:
     """The next attempt, from before the leaseholders are told of it until it takes over (rule Y4)."""
     other_ids: tuple[bytes, ...] = ()
     """The ids of its predecessors and successors, under which a leaseholder may know its locks."""
+    companion: Attempt | None = None
+    """An attempt whose locks the commit validates too (rule K17)."""
     anchor = b""
 
     def __init__(

@@ -35,14 +35,16 @@ from txndb.txn.api import (
     Span,
     SpanBatch,
     TransactionSnapshot,
+    Txn,
     Validity,
+    existence_key_of,
 )
 from txndb.txn.attempt import Attempt
 from txndb.txn.buffer.write_buffer import WriteBuffer
 from txndb.txn.commit.committer import commit
 from txndb.txn.gateway import Gateway, new_attempt_id
 from txndb.txn.ingest import finish_ingest, ingest
-from txndb.txn.locks import held_locks, unlocking, yielding
+from txndb.txn.locks import companions, held_locks, unlocking, yielding
 from txndb.txn.locks.locking import Locker, StoredValues
 from txndb.txn.locks.prefetch import prefetch
 from txndb.txn.reads import optimistic_scan, skip_locked
@@ -209,6 +211,16 @@ class Transaction:
 
     async def get_free(self, keys: Sequence[bytes], lock: Lock) -> StoredValues:
         return await skip_locked.get_free(self._locker, keys, lock)
+
+    async def lock_vacant(self, keys: Sequence[bytes], lock: Lock) -> int:
+        return await companions.lock_vacant(self._locker, keys, lock)
+
+    async def unlock_vacant(self, keys: Sequence[bytes]) -> None:
+        await unlocking.release_held(self._gateway.sender, self.attempt, set(map(existence_key_of, keys)))
+
+    def commit_beside(self, companion: Txn) -> None:
+        assert isinstance(companion, Transaction)
+        self.attempt.companion = companion.attempt
 
     @contextmanager
     def nowait_scope(self) -> Iterator[None]:

@@ -1,9 +1,9 @@
 """The locks workload: clients increment counters that only an explicit lock protects from lost updates.
 
 A client takes the lock, reads the counter at READ COMMITTED, and writes back the next number. If two clients held the
-lock at once, they would produce the same number. Each counter has its own kind of lock: a transaction or session
-advisory lock, a row lock, a table lock, or FOR UPDATE on a parent row whose children are counted. Half of the
-transactions first take the lock under a savepoint, and roll back to it.
+lock at once, they would produce the same number. Each counter has its own kind of lock: an advisory lock of the
+transaction, one of either level, a row lock, a table lock, or FOR UPDATE on a parent row whose children are counted.
+Half of the transactions first take the lock under a savepoint, and roll back to it.
 """
 
 from __future__ import annotations
@@ -30,9 +30,14 @@ from txndb.workloads.verdicts import findings
 _ROW: Final = "SELECT true FROM counter{k} WHERE k = 0 FOR "
 _SESSION: Final = ("SELECT pg_advisory_lock({k})", "SELECT pg_try_advisory_lock({k})")
 _CHILDREN: Final = (_ROW + "UPDATE", _ROW + "UPDATE SKIP LOCKED")
+_TRANSACTION: Final = ("SELECT pg_advisory_xact_lock({k})", "SELECT pg_try_advisory_xact_lock({k})")
 _KINDS: Final = (
-    ("SELECT pg_advisory_xact_lock({k})", "SELECT pg_try_advisory_xact_lock({k})"),
-    _SESSION,
+    (
+        *_TRANSACTION,
+        "SELECT count(pg_advisory_xact_lock(id)) FROM unnest(ARRAY[100, {k}, 101]) id",
+        "SELECT pg_try_advisory_xact_lock_shared({k}) AND pg_try_advisory_xact_lock({k})",
+    ),
+    (*_TRANSACTION, *_SESSION),
     (
         _ROW + "UPDATE",
         _ROW + "NO KEY UPDATE NOWAIT",
@@ -68,13 +73,15 @@ class Locks:
     async def operate(self, client: SqlClient) -> None:
         await meet(client, 0.5)
         key = client.rng.choice(self.keys)
-        lock = client.rng.choice(_KINDS[key]).format(k=key)
+        template = client.rng.choice(_KINDS[key])
+        lock = template.format(k=key)
+        is_of_session = template in _SESSION
         undone = client.rng.random() < 0.5
 
         async def take() -> bool:
             # A transaction that always queued behind nine others would outlast the simulator's short limits.
             await client.statement(f"SET LOCAL lock_timeout = {client.rng.choice((100, 500, 5000))}")
-            if undone and _KINDS[key] is not _SESSION:
+            if undone and not is_of_session:
                 for sql in ("SAVEPOINT early", lock, "ROLLBACK TO SAVEPOINT early"):
                     await client.statement(sql)
             return await _take(client, lock)
@@ -84,10 +91,10 @@ class Locks:
 
         async def perform() -> int:
             try:
-                if _KINDS[key] is _SESSION and not await client.transaction(take, READ_COMMITTED):
+                if is_of_session and not await client.transaction(take, READ_COMMITTED):
                     raise RefusedError("could not acquire the lock: it is already held")
                 number = await client.transaction(
-                    increment_if_held if _KINDS[key] is _SESSION else increment, READ_COMMITTED
+                    increment_if_held if is_of_session else increment, READ_COMMITTED
                 )
             except TxndbError as error:
                 if error.code not in (SqlState.LOCK_NOT_AVAILABLE, SqlState.DEADLOCK_DETECTED):
@@ -103,7 +110,7 @@ class Locks:
             return await _increment(client, key) if await _take(client, _SESSION[1].format(k=key)) else 0
 
         await client.operation("generate", key, None, perform)
-        if _KINDS[key] is _SESSION:
+        if is_of_session:
             await _unlock(client)
 
     async def read_all(self, client: SqlClient) -> None:

@@ -7,7 +7,7 @@ import asyncio
 from tests.support.sql.harness import Database, run_async
 from txndb.exceptions import RetryError
 from txndb.primitives.ids import Timestamp
-from txndb.sql.session.advisory.table import LEASE_US, AdvisoryLockTable, Holder, SessionId
+from txndb.sql.session.advisory.table import LEASE_US, AdvisoryLockTable, Attempted, Holder, SessionId
 
 
 class Host:
@@ -36,16 +36,16 @@ def test_delayed_release_of_an_advisory_lock_does_not_undo_a_later_acquisition()
         db = await Database().start()
         locks, other = table(db, 1), table(db, 2)
         lease, theirs = await locks.join(), await other.join()
-        assert await locks.take(b"a", holder(lease, 1), waits=False) == []
-        assert await locks.take(b"a", holder(lease, 2), waits=False) == []
+        assert await locks.take(b"a", holder(lease, 1), waits=False) is Attempted.TAKEN
+        assert await locks.take(b"a", holder(lease, 2), waits=False) is Attempted.TAKEN
         release = locks.release_locks([(b"a", 1)])
         await asyncio.gather(
             release, locks.keep_up(), locks.keep_up()
         )  # `keep_up` repeats the pending release.
         asked = holder(theirs, 1, node=2)
-        assert await other.take(b"a", asked, waits=False) == [SessionId(1, lease.number, 1)]
+        assert await other.take(b"a", asked, waits=False) is Attempted.BEHIND_STORED
         await locks.release_locks([(b"a", 2)])
-        assert await other.take(b"a", asked, waits=False) == []
+        assert await other.take(b"a", asked, waits=False) is Attempted.TAKEN
 
     run_async(run())
 
@@ -58,7 +58,7 @@ def test_expired_advisory_lock_lease_is_not_renewed_by_a_node_whose_clock_lags()
         await locks.take(b"a", holder(lease, 1), waits=False)
         db.kv.time_source.offset_us += LEASE_US + 1
         theirs = await other.join()
-        assert await other.take(b"a", holder(theirs, 1, node=2), waits=False) == []
+        assert await other.take(b"a", holder(theirs, 1, node=2), waits=False) is Attempted.TAKEN
         lease.not_after = far = Timestamp(lease.not_after * 2)  # Simulate a lagging clock.
         await locks.keep_up()
         assert lease.not_after == far

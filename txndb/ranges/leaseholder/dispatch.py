@@ -47,6 +47,7 @@ def acknowledge(parts: Parts, proposal: Proposal, effect: Effect) -> None:
 
 HANDLERS: Final[dict[type, Callable[[Parts, Any, Handle], Reply]]] = {
     api.Get: locking_reads.on_get,
+    api.LockVacant: locking_reads.on_lock_vacant,
     api.Scan: locking_reads.on_scan,
     api.LockSpan: locking_reads.on_lock_span,
     api.Escalate: locking_reads.on_escalate,

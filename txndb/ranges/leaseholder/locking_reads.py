@@ -98,6 +98,39 @@ def _get_skip_locked(parts: Parts, request: api.Get, entry: LockEntry, handle: H
     return api.Values(entry.token, [by_key.get(key) for key in request.keys], newest, tuple(skipped))
 
 
+def on_lock_vacant(parts: Parts, request: api.LockVacant, handle: Handle) -> Reply:
+    keys = request.keys
+    if (moved := parts.boundaries.check_keys(keys)) is not None:
+        return moved
+    entry = parts.locking.open(request.txn, request.token, no_wound=True)
+    if entry is None:
+        return parts.locking.explain_loss(request.txn.attempt, request.token, keys[0])
+    is_duplicate = entry.downgrade_number is None or request.number <= entry.downgrade_number
+    if not is_duplicate:
+        entry.downgrade_number = request.number
+    count = 0
+    for key in keys:
+        if entry.points.get(key) != request.mode:
+            if is_duplicate or not is_vacant(parts, entry, key, request.mode):
+                break
+            parts.locks.take(entry, [key], request.mode)
+        count += 1
+    return api.Values(entry.token, [], parts.timestamps.highest_used(), tuple(keys[count:]))
+
+
+def is_vacant(parts: Parts, entry: LockEntry, existence_key: bytes, mode: int) -> bool:
+    """Whether an existence key is free, and its row neither has a value nor is about to get one (K17)."""
+    row_keys = [existence_key[:-1]]
+    if existence_key == parts.state.descriptor.start:
+        return False
+    if not (
+        parts.locks.can_take(entry, [existence_key], mode) and parts.locks.can_take(entry, row_keys, SHARED)
+    ):
+        return False
+    gathered = parts.reader.gather_newest(row_keys)
+    return gathered is not None and gathered[0][0] is None
+
+
 def on_scan(parts: Parts, request: api.Scan, handle: Handle) -> Reply:
     """Read one page of rows, and then lock the part of the span that the page covers.
 

@@ -31,6 +31,7 @@ from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.replication import sorting
 from txndb.sql.routines.shared_snapshot import SharedSnapshot
+from txndb.sql.session.advisory.table import AdvisoryLockTable
 from txndb.sql.session.api import Result
 from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.blocks.catalog_use import CatalogUse
@@ -174,6 +175,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "K13": [Variant(exclusion, "lock_guards", lambda groups, x: x.txn.guarded_view())],
     "K13-period": [Variant(foreign_keys, "_lock_periods", lambda keys, txn: asyncio.sleep(0))],
     "K15": [Variant(Reference, "existence_keys", _existence_keys_of_old_nodes)],
+    "K17-stored": [Variant(AdvisoryLockTable, "_mode_in_memory", lambda *_: asyncio.sleep(0, Lock.NONE))],
     "K16": [Variant(uses, "moves_referenced_keys", lambda was, now: False)],
     "D11": [Variant(CatalogUse, "must_lock_reads", lambda self, plan: False), _WRITERS_NOT_SHUT_OUT],
     "D11-parent": [

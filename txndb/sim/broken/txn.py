@@ -9,8 +9,10 @@ from typing import Final
 from txndb.primitives.ids import AttemptId, Timestamp, Token
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges.leaseholder import locking_reads
 from txndb.ranges.leaseholder.locking import Locking
-from txndb.ranges.locks import LockTable
+from txndb.ranges.leaseholder.parts import Parts
+from txndb.ranges.locks import LockEntry, LockTable
 from txndb.sim.broken.variants import Variant
 from txndb.txn import recovery
 from txndb.txn.api import Lock
@@ -100,12 +102,19 @@ async def _answer_at_once(self: Committer, at: Timestamp) -> api.Outcome:
     return api.Outcome(api.OutcomeStatus.COMMITTED, at, [])
 
 
+def _ignore_row(parts: Parts, entry: LockEntry, existence_key: bytes, mode: int) -> bool:
+    """Break rule K17: a lock is granted in memory although a session has stored it."""
+    return parts.locks.can_take(entry, [existence_key], mode)
+
+
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "T4": [Variant(committer, "_candidate_timestamp", _candidate_by_clock)],
     "T5": [Variant(committer, "_candidate_timestamp", _candidate_by_clock)],
     "K1": [Variant(Locker, "record_spans", _accept_any_token)],
     "K2": [Variant(Locker, "lock_for_write", _lock_shared)],
     "K7": [Variant(Transaction, "rollback_to", _forget_wound)],
+    "K17": [Variant(Transaction, "commit_beside", lambda self, companion: None)],
+    "K17-vacant": [Variant(locking_reads, "is_vacant", _ignore_row)],
     "M7": [Variant(recovery, "recover", _drop_prepared)],
     "M8-order": [Variant(Finisher, "finish", _resolve_at_once)],
     "M8-keys": [Variant(recovery, "fence", _fence_first_key)],

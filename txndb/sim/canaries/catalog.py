@@ -243,6 +243,17 @@ CANARIES: Final = (
         "a foreign key moves to another index beside an open transaction",
         script="stories/K16_rival_indexes",
     ),
+    Canary("K17", "a commit does not validate its advisory locks", script="stories/K17_locks_in_memory"),
+    Canary(
+        "K17-stored",
+        "an advisory lock is stored although another is in memory",
+        script="stories/K17_locks_in_memory",
+    ),
+    Canary(
+        "K17-vacant",
+        "an advisory lock is granted in memory although it is stored",
+        script="stories/K17_locks_in_memory",
+    ),
     Canary(
         "D11",
         "a migration at READ COMMITTED reads its table without locks",

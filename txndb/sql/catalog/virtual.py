@@ -93,6 +93,7 @@ class SessionLocks(Protocol):
     warn: Callable[[str], None]
 
     async def serve(self, request: LockRequest) -> bool: ...
+    async def take_ahead(self, keys: Sequence[Sequence[int]], *, shared: bool) -> None: ...
     async def free_all(self) -> str: ...
 
 
@@ -152,6 +153,12 @@ class EndsWithTransaction(Protocol):
 
     def rollback_to(self, mark: int) -> Awaitable[object] | None:
         """Release the locks taken since the mark. Return an awaitable for the completion of the release, or None."""
+
+    async def guard_commit(self, txn: Txn) -> None:
+        """Make the commit of `txn`, which must come next, fail with `RetryError` if a lock was lost."""
+
+    async def confirm(self) -> None:
+        """Raise `RetryError` if a lock was lost."""
 
     def end_transaction(self) -> Awaitable[object] | None:
         """Release all of the transaction's locks. The result is as for `rollback_to`."""

@@ -34,6 +34,7 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.effects import Effects, SharedOnDemand, with_effects_above
 from txndb.sql.executor.indexes.nearest import distance_keys
 from txndb.sql.executor.operators import base as ops
+from txndb.sql.executor.operators.advisory_locks import locking_ahead
 from txndb.sql.executor.operators.aggregate import FinalAggregate, aggregate_operator
 from txndb.sql.executor.operators.append import Append
 from txndb.sql.executor.operators.apply import Apply, HashedSubPlan
@@ -272,7 +273,10 @@ class Builder:
         if isinstance(below, ph.FilterRows) and not _is_one_time_filter(below) and not self.effects.possible:
             return _projection(self.build(below.input), self.gen(below.input), node.exprs, below.conditions)
         project = _drawing_projection if self.effects.possible and draws_of(node.exprs) else _projection
-        return project(self._input(below, node.exprs), self.gen(below), node.exprs)
+        rows = self._input(below, node.exprs)
+        if self.effects.possible:
+            rows = locking_ahead(rows, self.gen(below), node.exprs)
+        return project(rows, self.gen(below), node.exprs)
 
     def _limit(self, node: ph.LimitRows) -> ops.Operator:
         null = Const(BOOL, None)
@@ -372,6 +376,8 @@ class Builder:
         projection can limit the size of its row batches.
         """
         inputs = [*node.keys, *(e for a in node.aggregates for e in a.children())]
+        if self.effects.possible and not any(a.filter for a in node.aggregates):
+            below = locking_ahead(below, self.gen(node.input), inputs)
         if any(map(may_widen, inputs)) and not any(
             a.filter and is_volatile(a.filter) for a in node.aggregates
         ):

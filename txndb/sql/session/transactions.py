@@ -108,7 +108,7 @@ class Transactions:
         block = self.latest
         if block is not None and block.txn is not None and block.catalog_use.lease is not None:
             return True
-        return self.context.locks.advisory_lease is not None
+        return self.context.locks.advisory_lease is not None or self.context.locks.holds_any
 
     # --- beginning
 

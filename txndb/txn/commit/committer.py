@@ -310,6 +310,7 @@ class Committer:
             not write_set.fits_one_entry
             or len(footprint.spans) > CHECKED_LOCKS_MAX
             or footprint.optimistic_pages
+            or self._attempt.companion is not None
         ):
             return None
         descriptor = sender.cached(keys[0]) or await sender.route(keys[0], sender.deadline_us())
@@ -344,7 +345,7 @@ class Committer:
         """
         write_set = self._write_set
         footprint = self._attempt.footprint
-        if not write_set.is_small or footprint.optimistic_pages:
+        if not write_set.is_small or footprint.optimistic_pages or self._attempt.companion is not None:
             return False
         unwritten_keys = footprint.unwritten_keys(write_set.values)
         if unwritten_keys is None:
@@ -393,9 +394,15 @@ class Committer:
         commit_ts = max(await self._participants.prepare(candidate_ts), attempt.bounds.not_before)
 
         self._state.enter(Phase.VALIDATING)
-        if read_spans := await held_locks.list_reads(attempt):
+        read_spans = await held_locks.list_reads(attempt)
+        if read_spans or attempt.companion is not None:
             await self._wait_before_validation(commit_ts)
         await _validate_reads(self._gateway, attempt, read_spans, commit_ts)
+        if (companion := attempt.companion) is not None:
+            companion.check_not_wounded()
+            await held_locks.validate_reads(
+                self._gateway.sender, companion, companion.footprint.spans, commit_ts
+            )
         attempt.check_catalog_lease(commit_ts)
         attempt.check_not_wounded()
 

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from itertools import chain
 
 from txndb.exceptions import reasons
-from txndb.primitives.ids import Token
+from txndb.primitives.ids import Timestamp, Token
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, RUN_MIN, SHARED
@@ -23,7 +23,7 @@ from txndb.txn.attempt import Attempt
 from txndb.txn.dispatch import split_and_send, split_locks, unless_moved
 from txndb.txn.footprint import LockedSpan, Locks, as_spans
 from txndb.txn.gateway import Gateway
-from txndb.txn.locks import withdrawal
+from txndb.txn.locks import held_locks, withdrawal
 from txndb.txn.routing import Sender
 
 
@@ -98,6 +98,22 @@ async def release_unused_since(gateway: Gateway, attempt: Attempt, mark: LockMar
     with _failing_if_interrupted(attempt):
         await _send_downgrades(gateway.sender, attempt, points, still_read=read_earlier)
     footprint.forget_empty_entries()
+
+
+async def release_held(sender: Sender, attempt: Attempt, keys: Container[bytes]) -> None:
+    """Release a companion's locks on `keys`, after confirming that it has held them until now (rule K17)."""
+    footprint = attempt.footprint
+    points = [locked for locked in footprint.spans if locked[0] in keys]
+    with _failing_if_interrupted(attempt):
+        attempt.check_not_wounded()
+        await held_locks.validate_reads(sender, attempt, points, Timestamp(0))
+        footprint.spans = [locked for locked in footprint.spans if locked[0] not in keys]
+        for key, _, _ in points:
+            footprint.exclusive.pop(key, None)
+            footprint.shared.pop(key, None)
+        await _send_downgrades(sender, attempt, points)
+        if footprint.abandoned:
+            await release_abandoned(sender, attempt)
 
 
 @contextmanager

@@ -10,6 +10,7 @@ from txndb.primitives.datum import Datum
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.virtual import CatalogContext, LockAction, LockRequest
 from txndb.sql.functions.definition import CatalogFunction
+from txndb.sql.session.advisory.table import lock_name
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, FLOAT8, INT4, INT8, INTERVAL, TIMESTAMPTZ, VOID, SqlType
 from txndb.sql.types.datetime.calendar import SECOND_US
@@ -24,18 +25,11 @@ _FUNCTIONS: Final[tuple[tuple[str, LockAction, bool, SqlType], ...]] = (
 )
 
 
-def _lock_name(context: CatalogContext, numbers: tuple[int, ...]) -> bytes:
-    """Encode a lock's name. One-number and two-number keys are distinct, and each database has its own locks."""
-    kind = len(numbers).to_bytes(1, "big")
-    parts = [number.to_bytes(8, "big", signed=True) for number in (context.info.database_id, *numbers)]
-    return kind + b"".join(parts)
-
-
 def _lock_function(action: LockAction, *, shared: bool, of_transaction: bool) -> Callable[..., Datum]:
     def take(context: CatalogContext, *numbers: int) -> Datum:
         taken = wait(
             context.info.backend.locks.serve(
-                LockRequest(action, _lock_name(context, numbers), shared, of_transaction)
+                LockRequest(action, lock_name(context.info.database_id, numbers), shared, of_transaction)
             )
         )
         return "" if action == "take" else taken

@@ -1,19 +1,22 @@
 """The advisory locks of one session.
 
 Invariants:
-1. A lock is stored in the cluster from before the acquiring function returns until it has been released as often as it
-   was acquired, or the transaction that acquired it or the session has ended.
-2. A transaction during which the session held a lock commits within that lock's lease, even if the lock was released
-   earlier. A session is terminated if other sessions may have acquired its locks.
+1. A lock is stored, or held in memory, from before the acquiring function returns until it has been released as often
+   as it was acquired, or the transaction that acquired it or the session has ended.
+2. A transaction during which the session held a stored lock commits within that lock's lease, even if the lock was
+   released earlier. A session is terminated if other sessions may have acquired its stored locks.
 3. The client learns of a transaction's end only after its locks were released, unless the cluster is unreachable.
+4. A lock in memory is the session's only one of that name, and belongs to its transaction. So a session never finds
+   its own lock in the way (rule K17).
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable
-from typing import Final
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from itertools import takewhile
+from typing import Any, Final
 
 from txndb.exceptions import (
     LockTimeoutError,
@@ -26,14 +29,25 @@ from txndb.exceptions import (
 from txndb.exceptions.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind
 from txndb.memory.holdings import Holdings
+from txndb.releases.versions import Since
 from txndb.sql.catalog.virtual import LockRequest, SessionInfo
-from txndb.sql.session.advisory.table import AdvisoryLockTable, Holder, SessionId, SessionLease
+from txndb.sql.session.advisory.in_memory import LocksInMemory
+from txndb.sql.session.advisory.table import (
+    AdvisoryLockTable,
+    Attempted,
+    Holder,
+    SessionId,
+    SessionLease,
+    lock_name,
+)
 from txndb.sql.session.notifications import NO_DATABASE, Notification, Notifications
+from txndb.txn.api import Txn
 
 POLL_INTERVAL_S: Final = 1.0
 """How often a session that waits for a lock checks for a dead holder, which sends no notification."""
 HELD_MAX: Final = 10_000
 LOCK_BYTES: Final = 320
+LOCKS_PER_REQUEST: Final = 500
 
 
 SessionCounts = dict[tuple[bytes, bool], int]
@@ -83,6 +97,7 @@ class AdvisoryLocks:
         """The id under which each held lock is stored in the cluster. A release names this id, so that it cannot remove
         a later acquisition of the same lock.
         """
+        self._in_memory: LocksInMemory | None = None
         self._commit_needs_lease = False
         """Whether the open transaction has released a lock, and so must keep the lease until it commits."""
         self.wanted: tuple[bytes, bool] | None = None
@@ -93,7 +108,7 @@ class AdvisoryLocks:
 
     @property
     def holds_any(self) -> bool:
-        return bool(self._acquisition_numbers)
+        return bool(self._acquisition_numbers or self._transaction_locks)
 
     @property
     def holds_session_locks(self) -> bool:
@@ -108,7 +123,7 @@ class AdvisoryLocks:
 
     def held(self) -> list[tuple[bytes, bool]]:
         """Return (name, shared) for each held lock."""
-        return list(self._acquisition_numbers)
+        return [*self._acquisition_numbers, *(self._in_memory.held.items() if self._in_memory else ())]
 
     # --- function calls
 
@@ -148,10 +163,10 @@ class AdvisoryLocks:
                 raise sql_error(
                     SqlState.OUT_OF_MEMORY, f"a session may hold at most {HELD_MAX} advisory locks"
                 )
-            self.check_disk_space()
-            self._charge.resize(LOCK_BYTES * (len(self._acquisition_numbers) + 1))
-            if not await self._try_store(request, self._lock_wait_us()):
+            if not await self._take_new(request):
                 return False
+        elif not request.of_transaction:
+            await self._store_held(request.name)
         if request.of_transaction:
             self._transaction_locks[lock] = None
             if self._info.running is not None:
@@ -161,18 +176,85 @@ class AdvisoryLocks:
         self.check_lease()  # the lease may have ended during the wait
         return True
 
-    async def _try_store(self, request: LockRequest, lock_wait_us: int) -> bool:
-        """Store the lock and return whether it was acquired. An error or a cancel leaves nothing stored."""
+    async def _take_new(self, request: LockRequest) -> bool:
+        if request.of_transaction and await self._take_in_memory([request.name], shared=request.shared):
+            return True
+        await self._store_held(request.name)
+        self.check_disk_space()
+        self._charge.resize(LOCK_BYTES * (self._count() + 1))
+        return await self._try_store(request, self._lock_wait_us())
+
+    def _count(self) -> int:
+        return len(self._acquisition_numbers) + (len(self._in_memory.held) if self._in_memory else 0)
+
+    async def take_ahead(self, keys: Sequence[Sequence[int]], *, shared: bool) -> None:
+        """Take the transaction-level locks that the next calls will ask for, up to the first that is not free."""
+        self.check_lease()
+        self._check_not_yielded()
+        database_id = self._info.database_id
+        room = HELD_MAX - len(self._session_locks) - len(self._transaction_locks)
+        for first in range(0, min(len(keys), room), LOCKS_PER_REQUEST):
+            page = keys[first : min(first + LOCKS_PER_REQUEST, room)]
+            names = dict.fromkeys(lock_name(database_id, key) for key in page)
+            missing = [name for name in names if (name, shared) not in self._transaction_locks]
+            if await self._take_in_memory(missing, shared=shared) < len(missing):
+                return
+            await asyncio.sleep(0)
+
+    async def _take_in_memory(self, names: list[bytes], *, shared: bool) -> int:
+        """Take transaction-level locks in order, up to the first that needs its row. Return how many were taken."""
+        block = self._info.running
+        kv = self._table.kv
+        names = list(takewhile(self._is_new, names))
+        if not names or block is None or kv.version_in_use < Since.ADVISORY_LOCKS_IN_MEMORY:
+            return 0
+        block.locks = self
+        self._charge.resize(LOCK_BYTES * (self._count() + len(names)))
+        if self._in_memory is None:
+            self._in_memory = LocksInMemory(kv)
+        count = await self._in_memory.take(names, shared=shared)
+        self._transaction_locks.update(((name, shared), None) for name in names[:count])
+        self._check_not_yielded()
+        return count
+
+    def _is_new(self, name: bytes) -> bool:
+        stored = self._acquisition_numbers
+        is_in_memory = self._in_memory is not None and name in self._in_memory.held
+        return not (is_in_memory or (name, False) in stored or (name, True) in stored)
+
+    async def _store_held(self, name: bytes) -> None:
+        """If the session holds this lock in memory, move it into its row, to which the session wants to add another."""
+        in_memory = self._in_memory
+        if in_memory is None or (shared := in_memory.held.get(name)) is None:
+            return
+        self.check_disk_space()
+        holder = await self._new_holder(shared=shared)
+        try:
+            await self._table.store_held(name, holder, in_memory.confirm)
+        except BaseException:
+            self._table.release_locks([(name, holder.number)])
+            self._release_lease()
+            raise
+        self._acquisition_numbers[name, shared] = holder.number
+        del in_memory.held[name]
+        await in_memory.release([name])
+        await in_memory.confirm()
+
+    async def _new_holder(self, *, shared: bool) -> Holder:
         table = self._table
         if self._session_id is None:
             self.advisory_lease = await table.join()
             self._session_id = SessionId(table.host.node, self.advisory_lease.number, self._info.backend_pid)
-        session_id = self._session_id
-        number = table.new_number()
-        holder = Holder(session_id, request.shared, number, table.host.incarnation)
+        return Holder(self._session_id, shared, table.new_number(), table.host.incarnation)
+
+    async def _try_store(self, request: LockRequest, lock_wait_us: int) -> bool:
+        """Store the lock and return whether it was acquired. An error or a cancel leaves nothing stored."""
+        table = self._table
+        holder = await self._new_holder(shared=request.shared)
+        number = holder.number
         waits = request.action == "take"
         try:
-            acquired = not await table.take(request.name, holder, waits=False)
+            acquired = await table.take(request.name, holder, waits=False) is Attempted.TAKEN
             if waits and not acquired:
                 with self._info.timing_lock_wait():
                     await self._wait(request, holder, lock_wait_us)
@@ -205,11 +287,21 @@ class AdvisoryLocks:
         self.wait_number = holder.number
         self.wanted = request.name, request.shared
         notifications.begin(NO_DATABASE, request.name.hex(), waiter)
+        watch: asyncio.Task[None] | None = None
+
+        async def watch_memory() -> None:
+            await table.wait_for_memory(request.name, shared=request.shared)
+            waiter.free.set()
+
         try:
             while waiter.failure is None:
                 waiter.free.clear()
-                if is_in_turn() and not await table.take(request.name, holder, waits=True):
-                    return
+                if is_in_turn():
+                    result = await table.take(request.name, holder, waits=True)
+                    if result is Attempted.TAKEN:
+                        return
+                    if result is Attempted.BEHIND_MEMORY and (watch is None or watch.done()):
+                        watch = table.host.spawn(watch_memory(), "waiting for an advisory lock")
                 left_s = until_s - clock()
                 if left_s <= 0:
                     raise LockTimeoutError
@@ -225,6 +317,8 @@ class AdvisoryLocks:
                     await txn.check()
             raise waiter.failure
         finally:
+            if watch is not None:
+                watch.cancel()
             self.wanted = self._waiter = None
             table.end_wait(holder)
             notifications.end(NO_DATABASE, request.name.hex(), waiter)
@@ -277,10 +371,8 @@ class AdvisoryLocks:
     def _release_lease(self) -> None:
         """Give up the lease if the session no longer needs it, and the memory of released locks."""
         if self._charge.bytes:
-            self._charge.resize(LOCK_BYTES * len(self._acquisition_numbers), may_refuse=False)
-        if self._session_id is not None and not (
-            self._session_locks or self._transaction_locks or self._commit_needs_lease
-        ):
+            self._charge.resize(LOCK_BYTES * self._count(), may_refuse=False)
+        if self._session_id is not None and not (self._acquisition_numbers or self._commit_needs_lease):
             self._session_id = self.advisory_lease = None
             self._table.leave()
 
@@ -295,14 +387,47 @@ class AdvisoryLocks:
         lock becomes free.
         """
         undone = [self._transaction_locks.popitem()[0] for _ in range(len(self._transaction_locks) - mark)]
-        held = [lock for lock in undone if lock not in self._session_locks]
-        return self._release_locks(held) if held else None
+        stored = [
+            lock for lock in undone if lock in self._acquisition_numbers and lock not in self._session_locks
+        ]
+        releasing = self._release_locks(stored) if stored else None
+        if (in_memory := self._in_memory) is None:
+            return releasing
+        names = [name for name, _ in undone if in_memory.held.pop(name, None) is not None]
+        self._release_lease()
+        if not (names or in_memory.companion.has_abandoned_requests):
+            return releasing
+        return self._in_background(in_memory.release(names), releasing)
+
+    def _in_background(
+        self, work: Coroutine[Any, Any, None], other: Awaitable[object] | None
+    ) -> Awaitable[object]:
+        """Start to release locks in memory, and return an awaitable for that and for another release."""
+        task = self._table.host.spawn(work, "giving back advisory locks")
+        return task if other is None else asyncio.gather(task, other)
+
+    async def confirm(self) -> None:
+        """Raise `RetryError` if the transaction may have lost a lock that it has held in memory."""
+        if self._in_memory is not None:
+            await self._in_memory.confirm()
+
+    async def guard_commit(self, txn: Txn) -> None:
+        """Make the commit of `txn`, which must come next, fail if a lock in memory is lost before it (rule K17)."""
+        in_memory = self._in_memory
+        if in_memory is not None and in_memory.held and txn.has_writes:
+            await in_memory.settle()
+            txn.commit_beside(in_memory.companion)
+        else:
+            await self.confirm()
 
     def end_transaction(self) -> Awaitable[object] | None:
         """Release all transaction-level locks. Return an awaitable for the release, or None if no lock becomes free."""
+        in_memory = self._in_memory
+        self._in_memory = None
         self._commit_needs_lease = False
         self._release_lease()
-        return self.rollback_to(0)
+        releasing = self.rollback_to(0)
+        return releasing if in_memory is None else self._in_background(in_memory.close(), releasing)
 
     def close(self) -> None:
         """Release all locks at the end of the session."""

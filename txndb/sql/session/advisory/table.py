@@ -8,6 +8,9 @@
 A node whose sessions hold advisory locks renews its lease every few seconds. A dead node's locks are
 free once its lease expires or it starts a new one.
 
+A transaction may also hold a lock *in memory*, by locking the existence key of its row (`in_memory`). No such lock is
+granted while the row exists or is locked. So whoever has locked the row needs to look for them only once (rule K17).
+
 Invariants:
 1. A lock is exclusive, or shared by several sessions. Entries under an expired lease are ignored.
 2. A lease that any node has found expired stays expired, whatever its own node's clock says. A session that held a lock
@@ -20,8 +23,9 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from contextlib import suppress
+import enum
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from contextlib import asynccontextmanager, suppress
 from itertools import count
 from typing import Any, Final, NamedTuple, Protocol
 
@@ -30,13 +34,14 @@ import msgspec
 from txndb.encoding.keys import CLUSTER
 from txndb.exceptions import (
     DiskFullError,
+    LockTimeoutError,
     OutcomeUnknownError,
     RetryError,
     UnavailableError,
     reasons,
 )
 from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
-from txndb.txn.api import KV, Lock, Txn, Validity
+from txndb.txn.api import KV, Lock, Txn, Validity, existence_key_of
 from txndb.txn.run import run
 
 LOCKS: Final = CLUSTER + b"advisory\0lock\0"
@@ -48,6 +53,7 @@ JOINING_LEFT_US: Final = 8_000_000
 can happen because it is not renewed while no lock is held.
 """
 RELEASE_RETRY_S: Final = 0.5
+PROBE_RELEASE_WAIT_S: Final = 1.0
 
 _TRANSIENT_ERRORS: Final = (UnavailableError, OutcomeUnknownError, RetryError, DiskFullError)
 
@@ -104,6 +110,26 @@ class SessionLeaseRow(msgspec.Struct, frozen=True, array_like=True):
 
     number: int
     end: Timestamp
+
+
+class Attempted(enum.Enum):
+    """The result of an attempt to store a lock."""
+
+    TAKEN = enum.auto()
+    BEHIND_STORED = enum.auto()
+    """A session in the row is in the way. It sends a notification when it leaves."""
+    BEHIND_MEMORY = enum.auto()
+    """Only locks in memory are in the way. Their holders do not know of the waiter."""
+
+
+def lock_name(database_id: int, numbers: Sequence[int]) -> bytes:
+    """Encode a lock's name. One-number and two-number keys are distinct, and each database has its own locks."""
+    parts = [number.to_bytes(8, "big", signed=True) for number in (database_id, *numbers)]
+    return bytes([len(numbers)]) + b"".join(parts)
+
+
+def key_mode(shared: bool) -> Lock:
+    return Lock.SHARED if shared else Lock.EXCLUSIVE
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -165,7 +191,7 @@ class AdvisoryLockTable:
     """A node's access to the stored locks. `on_release` wakes a lock's waiters on every node."""
 
     def __init__(self, kv: KV, host: SessionHost, on_release: Callable[[bytes], None]) -> None:
-        self._kv = kv
+        self.kv = kv
         self.host = host
         self._on_release = on_release
         self._lease: SessionLease | None = None
@@ -186,7 +212,7 @@ class AdvisoryLockTable:
         return self._left_us(lease) <= 0
 
     def _left_us(self, lease: SessionLease) -> int:
-        return physical_us(lease.not_after) - self._kv.clock.time.running_us()
+        return physical_us(lease.not_after) - self.kv.clock.time.running_us()
 
     async def join(self) -> SessionLease:
         """Add a session to the node's lease and return the lease. The caller must call `leave` later."""
@@ -227,7 +253,7 @@ class AdvisoryLockTable:
             await txn.commit()
             return SessionLease(number, end)
 
-        return await run(self._kv, renew)
+        return await run(self.kv, renew)
 
     async def _maintain(self) -> None:
         """Renew the lease and retry failed releases while there are lock holders or pending releases."""
@@ -250,10 +276,9 @@ class AdvisoryLockTable:
         """Return a new id, unique within this process, for the acquisition or the release of a lock."""
         return next(self._numbers)
 
-    async def take(self, name: bytes, holder: Holder, *, waits: bool) -> list[SessionId]:
-        """Try to acquire a lock. Return the sessions that block it, or an empty list on success.
-
-        With `waits`, a blocked session is stored as a waiter.
+    async def take(self, name: bytes, holder: Holder, *, waits: bool) -> Attempted:
+        """Try to acquire a lock that the session does not hold in memory. With `waits`, a blocked session is stored as
+        a waiter.
         """
         key = LOCKS + name
         own_id = holder.session
@@ -261,17 +286,28 @@ class AdvisoryLockTable:
         def conflicts(entry: Holder) -> bool:
             return entry.session != own_id and not (holder.shared and entry.shared)
 
-        async def take(txn: Txn) -> list[SessionId]:
-            (data,) = await txn.get([key], Lock.EXCLUSIVE)
+        async def take(txn: Txn) -> Attempted:
+            free = await txn.get_free([key, existence_key_of(key)], Lock.EXCLUSIVE)
+            data = free[key] if free else (await txn.get([key], Lock.EXCLUSIVE))[0]
             row = LockRow() if data is None else _decode_lock(data)
             conflicting = list(filter(conflicts, (*row.holders, *row.queue)))
             expired = await self._expire_holders(txn, conflicting)
             live_holders = tuple(entry for entry in row.holders if entry not in expired)
             queue = tuple(entry for entry in row.queue if entry not in expired)
-            blockers = [entry.session for entry in live_holders or queue[:1] if conflicts(entry)]
-            if blockers and not waits:
-                return blockers
-            if blockers:
+            is_behind_stored = any(map(conflicts, live_holders or queue[:1]))
+            in_memory = Lock.NONE
+            if not free and not (live_holders and (is_behind_stored or holder.shared)):
+                in_memory = await self._mode_in_memory(txn, key, live_holders)
+            if in_memory is Lock.SHARED and holder.shared:
+                result = Attempted.TAKEN  # It passes the queue, as it would beside a stored holder.
+            elif is_behind_stored:
+                result = Attempted.BEHIND_STORED
+            else:
+                result = Attempted.TAKEN if in_memory is Lock.NONE else Attempted.BEHIND_MEMORY
+            is_blocked = result is not Attempted.TAKEN
+            if is_blocked and not waits:
+                return result
+            if is_blocked:
                 if holder not in queue:
                     queue += (holder,)
                 if row != (waiting := LockRow(live_holders, wanted=True, queue=queue)):
@@ -288,11 +324,58 @@ class AdvisoryLockTable:
                     ),
                 )
             await txn.commit()
-            if blockers and holder in queue:
+            if is_blocked:
                 self._predecessors[holder] = _predecessor_of(holder, queue)
-            return blockers
+            return result
 
-        return await run(self._kv, take)
+        return await run(self.kv, take)
+
+    async def _mode_in_memory(self, txn: Txn, key: bytes, stored_holders: Sequence[Holder]) -> Lock:
+        """Return the mode in which transactions hold a lock in memory. `txn` must have locked its row."""
+        keys = [existence_key_of(key)]
+        if not all(entry.shared for entry in stored_holders) or await txn.get_free(keys, Lock.EXCLUSIVE):
+            return Lock.NONE
+        async with self._probe() as probe:  # Unlike `txn`, it passes the waiters.
+            if stored_holders:
+                await probe.get(keys, Lock.SHARED)  # Only `wait_for_memory` can be in the way, and briefly.
+            elif not await probe.get_free(keys, Lock.SHARED):
+                return Lock.EXCLUSIVE
+            return Lock.NONE if await probe.get_free(keys, Lock.EXCLUSIVE) else Lock.SHARED
+
+    async def wait_for_memory(self, name: bytes, *, shared: bool) -> None:
+        """Wait until no transaction holds a conflicting lock in memory. This may also return earlier."""
+        async with self._probe() as probe:
+            with suppress(RetryError, LockTimeoutError, UnavailableError):
+                await probe.get([existence_key_of(LOCKS + name)], key_mode(shared))
+
+    @asynccontextmanager
+    async def _probe(self) -> AsyncIterator[Txn]:
+        """Yield a transaction that wounds no holder, and then release its locks."""
+        probe = self.kv.begin()
+        probe.waits.no_wound = True
+        try:
+            yield probe
+        finally:
+            await probe.rollback()
+            await probe.released(PROBE_RELEASE_WAIT_S)
+
+    async def store_held(self, name: bytes, holder: Holder, confirm: Callable[[], Awaitable[None]]) -> None:
+        """Store a lock that the session holds in memory. `confirm` raises `RetryError` if it was lost."""
+        key = LOCKS + name
+
+        async def store(txn: Txn) -> RetryError | None:
+            (data,) = await txn.get([key], Lock.EXCLUSIVE)
+            row = LockRow() if data is None else _decode_lock(data)
+            try:
+                await confirm()
+            except RetryError as loss:
+                return loss  # `run` would retry it.
+            txn.put(key, _encode(LockRow((*row.holders, holder), row.wanted, row.queue)))
+            await txn.commit()
+            return None
+
+        if (loss := await run(self.kv, store)) is not None:
+            raise loss
 
     def is_behind_local_waiter(self, waiter: Holder) -> bool:
         """Whether another session of this node is still waiting ahead of this one for the same lock."""
@@ -367,7 +450,7 @@ class AdvisoryLockTable:
             await txn.commit()
             return wanted
 
-        wanted = await run(self._kv, free)
+        wanted = await run(self.kv, free)
         self._pending_releases.pop(release_id, None)
         for name in wanted:
             self._on_release(name)

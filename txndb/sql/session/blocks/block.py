@@ -401,6 +401,8 @@ class Block:
         try:
             if self.txn is not None:
                 await self.txn.check()
+            if self.locks is not None:
+                await self.locks.confirm()
             await self.catalog_use.confirm_lease()
         except (RetryError, UnavailableError) as check_error:
             return check_error
@@ -456,12 +458,16 @@ class Block:
                         await catalog_use.revoke_outdated_leases()
                     if catalog_use.own_ddl and advisory_lease is not None:
                         self.txn.commit_within(advisory_lease)
+                if self.locks is not None:
+                    await self.locks.guard_commit(self.txn)
                 await self.txn.commit()
                 statements = self.services.statements
                 statements.commit_wait_us += batch_size * self.txn.commit_wait_us
                 if self.txn.committed_range_count:
                     statements.commit_latency.observe(now_us() - began_us, batch_size)
                 self._commit_statistics()
+            elif self.locks is not None:
+                await self.locks.confirm()
             self.count_commit()
         except OutcomeUnknownError as error:
             self.state.note_error(error)
@@ -497,6 +503,12 @@ class Block:
 
     async def end_snapshot(self) -> None:
         """End the snapshot of a single query that has succeeded. It has nothing to commit."""
+        if self.locks is not None:
+            try:
+                await self.locks.confirm()
+            except BaseException:
+                self.release()
+                raise
         self.count_commit()
         self.release()
         self.apply_notifies()
