@@ -349,3 +349,11 @@ def test_upsert_waits_for_another_unique_key_only_if_it_inserts():
     upsert = "INSERT INTO tag VALUES {} ON CONFLICT (id) DO UPDATE SET id = tag.id + 10"
     other.do(upsert.format("(1, 2)"))
     assert outcome_behind(one, other, upsert.format("(11, 3), (11, 2)")) == "23505"
+
+
+@pytest.mark.parametrize("levels", [*permutations((LEVELS[0], LEVELS[2]))], ids=" and ".join)
+def test_checks_that_read_only_neighbors_wait_for_each_other(levels):
+    earlier = [book(f"[{day},{day + 1})") for day in range(6)]
+    one, other = begin(world_with(PER_ROOM, *earlier), levels)
+    one.do(book("[10,15)"))
+    assert outcome_behind(one, other, book("[12,13)")) == "23P01"

@@ -115,6 +115,12 @@ async def outcome(session: Session, sql: str) -> Outcome:
     )
 
 
+async def run_script(session: Session, sql: str) -> None:
+    """Run several statements as one simple query."""
+    async for _ in session.simple(sql):
+        pass
+
+
 async def rows(session: Session, sql: str, *params: object) -> list[tuple[Any, ...]]:
     """Run one statement, and return its rows as the SQL executor's internal Python values."""
     return (await session.execute(sql, params)).rows

@@ -7,7 +7,7 @@ the group, where no entry is stored. The guards of two rows overlap whenever the
     group's prefix, 00 01, checksum of the columns WITH =, [lower bound, upper bound) of the first range WITH &&
 
 The check then reads without locks. A transaction that must lock its reads queues on the group's first key instead, and
-its shared lock on the group conflicts with all guards.
+its shared lock on the group, or at least on `guards_span`, conflicts with all guards.
 """
 
 from __future__ import annotations
@@ -36,6 +36,11 @@ def guard_of(equal_values: bytes = b"", bounds: Span = ALL_VALUES) -> Span:
     if len(upper) > _BOUND_BYTES_MAX:
         upper = prefix_end(upper[:_BOUND_BYTES_MAX])
     return head + lower[:_BOUND_BYTES_MAX], head + upper
+
+
+def guards_span(group_start: bytes) -> Span:
+    """Return the span that holds all guards of a group."""
+    return group_start + _MARKER, prefix_end(group_start + _MARKER)
 
 
 async def lock_guards(groups: Mapping[bytes, Sequence[Span]], x: ExecContext) -> ReadView:
