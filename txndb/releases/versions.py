@@ -35,5 +35,7 @@ class Since:
     """A stored definition may read the former columns of the catalog, and its functions whose columns have changed."""
     ADVISORY_LOCKS_IN_MEMORY: Final = 23
     """A transaction's advisory lock needs no row, because all nodes look for it in the lock table too."""
+    WORD_TRIGRAMS: Final = 23
+    """A new trigram index also has the terms for the edges of words, which all nodes maintain."""
     CRON_BACKLOG: Final = 23
     """A run of pg_cron may start although cron.job_schedule cannot be written, because all nodes read the backlog."""

@@ -5,9 +5,14 @@ from random import Random
 
 import pytest
 
-from tests.support.sql.harness import Database, rows, run_async
+from tests.support.sql.harness import Database, rows, run_async, run_script
+from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc
+from txndb.sql.executor.operators import similarity_search
 from txndb.sql.executor.table import TableCodec
+from txndb.sql.functions.trigrams import needed_trigrams
+from txndb.sql.types import gin_keys
+from txndb.sql.types.core import TEXT
 
 
 def document(rng, depth=2):
@@ -112,5 +117,78 @@ def test_gist_index_on_range_types_and_scalars_matches_a_full_scan():
                 )
                 expected = await rows(session, f"SELECT k FROM t WHERE ({where})::int = 1 ORDER BY k")
                 assert await rows(session, f"SELECT k FROM t WHERE {where} ORDER BY k") == expected, where
+
+    run_async(run())
+
+
+SIMILAR = ("s % {}", "{} % s", "{} <% s", "s %> {}", "{} <<% s", "s %>> {}")
+THRESHOLDS = ("similarity", "word_similarity", "strict_word_similarity")
+
+
+def some_text(rng):
+    parts = ("a", "ab", "AB", "abc", "7", "ä", "İ", "ж", " ", " ", "-", "_", "?", "—", "\n")
+    return "'" + "".join(rng.choices(parts, k=rng.randrange(7))) + "'::text"
+
+
+async def uses_index(session, condition):
+    return "Bitmap Index Scan" in str(await rows(session, f"EXPLAIN SELECT k FROM t WHERE {condition}"))
+
+
+@pytest.mark.parametrize("method", ["gin", "gist"])
+def test_search_by_similarity_matches_a_full_scan(method, monkeypatch):
+    monkeypatch.setattr(similarity_search, "PAGE_ENTRIES", 6)
+    monkeypatch.setattr(similarity_search, "FEW_CANDIDATES", 3)
+
+    async def run():
+        rng, session = Random(method), await Database().session()
+        await run_script(session, "CREATE EXTENSION pg_trgm; CREATE TABLE t (k int PRIMARY KEY, s text)")
+        await session.execute(
+            f"INSERT INTO t VALUES {', '.join(f'({k}, {some_text(rng)})' for k in range(90))}"
+        )
+        await run_script(
+            session, f"CREATE INDEX ON t USING {method} (s {method}_trgm_ops); SET enable_seqscan = off"
+        )
+        await run_script(session, "BEGIN; UPDATE t SET s = nullif(reverse(s), 'a'), k = -k WHERE k % 4 = 0")
+        for condition in SIMILAR:
+            assert await uses_index(session, condition.format("'abc'"))
+            for _ in range(20):
+                for name in THRESHOLDS:
+                    await session.execute(
+                        f"SET pg_trgm.{name}_threshold = {rng.choice((0, 0.1, 0.2, 0.3, 0.5, 1))}"
+                    )
+                where = condition.format(some_text(rng))
+                expected = await rows(session, f"SELECT k FROM t WHERE ({where})::int = 1 ORDER BY k")
+                assert await rows(session, f"SELECT k FROM t WHERE {where} ORDER BY k") == expected, where
+            await session.execute("COMMIT AND CHAIN")
+
+    run_async(run())
+
+
+def test_word_trigrams_include_all_that_similarity_counts():
+    rng = Random(1)
+    terms_of = gin_keys.terms_of("trigrams", TEXT, has_word_trigrams=True)
+    for _ in range(2000):
+        text = some_text(rng).split("'")[1]
+        assert set(map(gin_keys.folded, needed_trigrams(text, 1)[0])) <= set(terms_of(text)), text
+    stored_format = b"ab-|b-?|  a| ab|  ?|ab | ? "
+    assert terms_of("Ab-ä") == stored_format.split(b"|")
+
+
+def test_earlier_trigram_index_serves_similarity_only_once_it_is_rebuilt():
+    async def run():
+        db = Database(version=Since.WORD_TRIGRAMS - 1)
+        session = await db.session()
+        await run_script(session, "CREATE EXTENSION pg_trgm; CREATE TABLE t (k int PRIMARY KEY, s text)")
+        await run_script(
+            session, "CREATE INDEX ON t USING gin (s gin_trgm_ops); INSERT INTO t VALUES (1, 'word')"
+        )
+        await db.upgrade(Since.WORD_TRIGRAMS)
+        await run_script(session, "INSERT INTO t VALUES (2, 'wo'); SET enable_seqscan = off")
+        for is_rebuilt in (False, True):
+            assert await uses_index(session, "s LIKE '%ord'")
+            assert await uses_index(session, "s % 'wor'") == is_rebuilt
+            assert await rows(session, "SELECT k FROM t WHERE s LIKE '%ord'") == [(1,)]
+            assert await rows(session, "SELECT k FROM t WHERE s % 'wor' ORDER BY k") == [(1,), (2,)]
+            await session.execute("REINDEX TABLE t")
 
     run_async(run())

@@ -321,6 +321,8 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """
     object_id: int = 0
     """The oid of an index that has been rebuilt under another `id`."""
+    has_word_trigrams: bool = False
+    """Whether its trigram columns have the terms that searches by similarity need (`types.gin_keys`)."""
 
     @property
     def oid(self) -> int:

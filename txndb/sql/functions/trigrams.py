@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 from array import array
-from collections.abc import Callable, Iterator
+from bisect import bisect_left
+from collections.abc import Callable, Collection, Iterator
 from functools import lru_cache, partial
 from operator import attrgetter
 from typing import Final
@@ -60,6 +61,13 @@ def _similarity(a: str, b: str) -> float:
     ones = _trigrams(a)
     others = _trigrams(b)
     return _share(len(ones & others), len(ones), len(others))
+
+
+def needed_trigrams(text: str, threshold: float) -> tuple[Collection[str], int]:
+    """Return a text's trigrams, and how many of them another must have to be that similar to it, by any measure."""
+    trigrams = _trigrams(text)
+    size = len(trigrams)
+    return trigrams, bisect_left(range(size + 1), threshold, key=lambda common: _share(common, size, common))
 
 
 def _trim(extent: dict[str, int], wanted: frozenset[str] | set[str]) -> float:

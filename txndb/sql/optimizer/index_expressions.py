@@ -29,10 +29,15 @@ from txndb.sql.plan.implication import implies
 from txndb.sql.plan.logical import Scan
 from txndb.sql.plan.physical import InvertedSearch
 from txndb.sql.types.core import BOOL, INTEGER_OIDS, TEXT_OIDS
+from txndb.sql.types.operator_classes import SIMILARITIES
 from txndb.sql.types.representations import ValueKind
 
 _FOUND_BY_ILIKE: Final = ("ascii ~~*", "full ~~*", "icu ~~*")
 """The variants of ILIKE under a collation whose matches have the trigrams that the plain ILIKE searches for."""
+_COMMUTATORS: Final = {
+    **{name: name for name in ("&&", "@@", "=", "-|-", "~=", "%")},
+    **{"<@": "@>", "@>": "<@", "<%": "%>", "<<%": "%>>"},
+}
 
 
 def predicate_of(scan: Scan, index: IndexDesc) -> list[Expr]:
@@ -65,6 +70,8 @@ def inverted_searches(scan: Scan, filters: Sequence[Expr]) -> Iterator[tuple[Inv
                     opclass = index.classes[key_position]
                     if opclass.family == "range" and not _has_numeric_ends(value):
                         continue
+                    if operator in SIMILARITIES and not index.has_word_trigrams:
+                        continue
                     if operator in opclass.operators and (
                         opclass.family != "scalar" or _have_same_encoding(column, side, value)
                     ):
@@ -88,12 +95,8 @@ def _operator_forms(condition: Expr) -> Iterator[tuple[Expr, str, Expr]]:
     if isinstance(condition, Call) and condition.operator and len(condition.args) == 2:
         name = "~~*" if condition.name in _FOUND_BY_ILIKE else condition.name
         yield condition.args[0], name, condition.args[1]
-        if condition.name in ("<@", "@>", "&&", "@@", "=", "-|-", "~="):
-            yield (
-                condition.args[1],
-                {"<@": "@>", "@>": "<@"}.get(condition.name, condition.name),
-                condition.args[0],
-            )
+        if condition.name in _COMMUTATORS:
+            yield condition.args[1], _COMMUTATORS[condition.name], condition.args[0]
 
 
 def wants_constants(scan: Scan) -> frozenset[int]:

@@ -14,6 +14,7 @@ rechecked on the rows found. Terms are stored on disk, so the way they are compu
 | ltree | each prefix of the path, and the path itself after `=`; only the first 32 labels count |
 | lexemes | each lexeme |
 | trigrams | every three consecutive characters, in lower case; each non-ASCII character becomes `?` |
+| trigrams, with `has_word_trigrams` | also those at the edges of words, which pg_trgm pads with blanks |
 """
 
 from __future__ import annotations
@@ -36,11 +37,14 @@ Terms = list[bytes]
 _LITERAL: Final = re.compile(r"(?>[^%_\\\u0130\u0307]++|\\.)++", re.DOTALL)
 """A run of a pattern's characters. It omits the dotted capital I and its dot, into which ICU's ILIKE splits it."""
 _ESCAPED: Final = re.compile(r"\\(.)", re.DOTALL)
+_WORD_BEGINNING: Final = re.compile(rb"(?<![a-z0-9])(?=([a-z0-9?])(.?))", re.DOTALL)
+_WORD_ENDING: Final = re.compile(rb"(?=([a-z0-9?]{2})(?![a-z0-9]))")
+_SINGLE_LETTER: Final = re.compile(rb"(?<![a-z0-9])[a-z0-9?](?![a-z0-9])")
 _PATH_BYTES: Final = 256
 _INDEXED_LABELS: Final = 32
 
 
-def terms_of(family: str, type_: SqlType) -> Callable[[Datum], Terms]:
+def terms_of(family: str, type_: SqlType, *, has_word_trigrams: bool = False) -> Callable[[Datum], Terms]:
     """Return the function that extracts the terms of a non-NULL value."""
     if family in ("array", "scalar"):
         element = type_by_oid(type_.element or type_.oid)
@@ -48,6 +52,8 @@ def terms_of(family: str, type_: SqlType) -> Callable[[Datum], Terms]:
         if family == "scalar":
             return lambda value: [encode_key((kind,), (form(value),))]
         return lambda value: [encode_key((kind,), (form(i),)) for i in elements(value) if i is not None]
+    if family == "trigrams" and has_word_trigrams:
+        return _word_trigrams
     if family == "lexemes":
         return lambda value: list(map(str.encode, vectors.lexemes_of(value)))
     return {"jsonb paths": _scalars, "trigrams": _trigrams, "ltree": _path_terms}.get(
@@ -136,5 +142,28 @@ def _trigrams(text: str) -> Terms:
 
     Trigrams are stored in indexes, and the case mapping of non-ASCII letters may change with the Unicode version.
     """
-    folded = lower(text).encode("ascii", "replace")
-    return [folded[at : at + 3] for at in range(len(folded) - 2)]
+    return _runs_of_three(folded(lower(text)))
+
+
+def _runs_of_three(text: bytes) -> Terms:
+    return [text[at : at + 3] for at in range(len(text) - 2)]
+
+
+def folded(text: str) -> bytes:
+    """Replace each non-ASCII character by `?`. This turns a trigram of pg_trgm into its term."""
+    return text.encode("ascii", "replace")
+
+
+def _word_trigrams(text: str) -> Terms:
+    """Return `_trigrams`, and the terms of all padded trigrams that pg_trgm may find in the text.
+
+    Whether a non-ASCII character is a letter depends on the Unicode version, so each `?` is tried both ways.
+    """
+    letters = folded(lower(text))
+    terms = _runs_of_three(letters)
+    for first, second in _WORD_BEGINNING.findall(letters):
+        terms.append(b"  " + first)
+        if second.isalnum() or second == b"?":
+            terms.append(b" " + first + second)
+    terms += [last + b" " for last in _WORD_ENDING.findall(letters)]
+    return terms + [b" %b " % letter for letter in _SINGLE_LETTER.findall(letters)]

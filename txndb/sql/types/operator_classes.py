@@ -41,7 +41,13 @@ class OperatorClass(NamedTuple):
 
 
 _KEYS: Final = ("@>", "?", "?|", "?&")
-_LIKE: Final = ("~~", "~~*")
+SIMILARITIES: Final = {
+    "%": "similarity_threshold",
+    "%>": "word_similarity_threshold",
+    "%>>": "strict_word_similarity_threshold",
+}
+"""The operators of pg_trgm that an index serves, each with the field of `EvalContext` that has its threshold."""
+_TRIGRAMS: Final = ("~~", "~~*", *SIMILARITIES)
 _OVERLAPS: Final = ("&&", "@>", "<@", "=", "-|-")
 _SCALARS: Final = (
     *(t.INT2, t.INT4, t.INT8, t.FLOAT4, t.FLOAT8, t.NUMERIC, t.MONEY, t.OID, t.BOOL, t.UUID, t.BYTEA),
@@ -67,8 +73,8 @@ def _all() -> Iterator[OperatorClass]:
     yield make(10090, GIN, "jsonb_ops", t.JSONB.oid, "jsonb", _KEYS)
     yield make(10091, GIN, "jsonb_path_ops", t.JSONB.oid, "jsonb paths", ("@>",), False)
     yield make(10073, GIN, "tsvector_ops", t.TSVECTOR.oid, "lexemes", ("@@",))
-    yield make(14200, GIN, "gin_trgm_ops", t.TEXT.oid, "trigrams", _LIKE, False, "pg_trgm")
-    yield make(14201, GIST, "gist_trgm_ops", t.TEXT.oid, "trigrams", _LIKE, False, "pg_trgm")
+    yield make(14200, GIN, "gin_trgm_ops", t.TEXT.oid, "trigrams", _TRIGRAMS, False, "pg_trgm")
+    yield make(14201, GIST, "gist_trgm_ops", t.TEXT.oid, "trigrams", _TRIGRAMS, False, "pg_trgm")
     yield make(10072, GIST, "tsvector_ops", t.TSVECTOR.oid, "lexemes", ("@@",))
     yield make(10078, GIST, "range_ops", 3831, "range", _OVERLAPS)
     yield make(10082, GIST, "multirange_ops", 4537, "range", _OVERLAPS)

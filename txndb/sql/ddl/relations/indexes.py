@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from txndb.exceptions import FeatureNotSupportedError, sql_error
 from txndb.exceptions.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.binder.scalar.collations import find_collation
 from txndb.sql.catalog.descriptors import ColumnDesc, Descriptor, IndexDesc, TableDesc, column_type
 from txndb.sql.catalog.inheritance import children_of, storage_tables_of
@@ -67,7 +68,7 @@ async def create_index(
         return "CREATE INDEX"
     if as_constraint is not None:
         index = as_constraint(index)
-    index = await with_centroids(c, table, index, locking=not node.concurrently)
+    index = await with_centroids(c, table, _in_newest_format(c, index), locking=not node.concurrently)
     index = replace(index, id=await c.new_storage_id(), valid=not node.concurrently)
     if node.concurrently:
         c.unbuilt.append((table.id, index.id))
@@ -77,6 +78,12 @@ async def create_index(
     return "CREATE INDEX"
 
 
+def _in_newest_format(c: DdlContext, index: IndexDesc) -> IndexDesc:
+    """Choose the terms of an index that is about to be built."""
+    has_trigrams = any(opclass.family == "trigrams" for opclass in index.classes)
+    return replace(index, has_word_trigrams=has_trigrams and c.kv.version_in_use >= Since.WORD_TRIGRAMS)
+
+
 def _meaning(table: TableDesc, index: IndexDesc) -> tuple[object, ...]:
     """Return a value for testing whether two indexes have the same name and definition.
 
@@ -84,7 +91,7 @@ def _meaning(table: TableDesc, index: IndexDesc) -> tuple[object, ...]:
     columns.
     """
     names = [table.column_at(p).name for p in index.inputs]
-    index = replace(without_key_version(index), centroids=())
+    index = replace(without_key_version(index), centroids=(), has_word_trigrams=False)
     return names, replace(index, id=0, object_id=0, columns=(), where=-1, valid=True, comment="")
 
 
@@ -369,7 +376,7 @@ async def rebuild_indexes(c: DdlContext, table: TableDesc, chosen: Sequence[Inde
         chosen = [index for index in table.indexes if index in chosen or stored.keys() & index.inputs]
     for index in chosen:
         (made,) = await c.with_new_storage(replace(without_key_version(index), valid=True))
-        made = await with_centroids(c, table, made)
+        made = await with_centroids(c, table, _in_newest_format(c, made))
         await backfill_index(c, table, made)
         c.discard(table, index)
         table = replace(table, indexes=tuple(made if i is index else i for i in table.indexes))

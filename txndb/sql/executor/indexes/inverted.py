@@ -11,7 +11,9 @@ primary key.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from hashlib import blake2b
 from typing import Final
 
@@ -64,7 +66,13 @@ class InvertedCodec(EntryCodec):
                 SqlState.FEATURE_NOT_SUPPORTED,
                 "nondeterministic collations are not supported for inverted indexes",
             )
-        self._terms = list(map(gin_keys.terms_of, self._families, self._types))
+        self._terms = list(
+            map(
+                partial(gin_keys.terms_of, has_word_trigrams=index.has_word_trigrams),
+                self._families,
+                self._types,
+            )
+        )
 
     def _start(self, place: int, term: bytes) -> bytes:
         return self._prefix + encode_bytes(blake2b(b"%d:%b" % (place, term), digest_size=8).digest())
@@ -84,6 +92,10 @@ class InvertedCodec(EntryCodec):
                     self._start(place, t) + own: PRESENT for t in dict.fromkeys(self._terms[place](value))
                 }
         return made
+
+    def trigram_starts(self, place: int, trigrams: Iterable[str]) -> Counter[bytes]:
+        """Return the key prefixes of trigrams, each with the number of those that share it."""
+        return Counter(self._start(place, gin_keys.folded(trigram)) for trigram in trigrams)
 
     def holds_ranges(self, place: int) -> bool:
         return self._families[place] in range_keys.FAMILIES

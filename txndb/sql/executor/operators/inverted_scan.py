@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from functools import partial
 from typing import Final
 
@@ -12,9 +12,12 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.indexes.inverted import InvertedCodec
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.scan import Fetcher, Values, scan_spans
+from txndb.sql.executor.operators.similarity_search import TERMS_MAX, candidates
 from txndb.sql.executor.spill.stores import ValueSet
 from txndb.sql.executor.table import TableCodec
+from txndb.sql.functions.trigrams import needed_trigrams
 from txndb.sql.plan.physical import InvertedSearch
+from txndb.sql.types.operator_classes import SIMILARITIES
 from txndb.txn.api import Lock, ScanOptions, Span
 
 TERMS_TRIED: Final = 8
@@ -27,7 +30,7 @@ class InvertedScan(Operator):
 
     The condition is an OR of alternatives, each a set of terms that a row must all have. Only the entries of the rarest
     term of each alternative are scanned. In a transaction, locking those entries suffices to block a concurrent write
-    of any row that would match.
+    of any row that would match. A search by similarity counts the entries of all terms instead (`similarity_search`).
     """
 
     table: TableCodec
@@ -44,7 +47,12 @@ class InvertedScan(Operator):
         operator = self.search.operator
         if value is None:
             return
-        if self.index.holds_ranges(place):
+        if operator in SIMILARITIES:
+            threshold = getattr(x.env, SIMILARITIES[operator])
+            trigrams, needed = await interruptible(partial(needed_trigrams, value, threshold))
+            is_narrowed = self.index.index.has_word_trigrams and needed and len(trigrams) <= TERMS_MAX
+            found = self._similar(x, trigrams, needed) if is_narrowed else self.whole.batches(x)
+        elif self.index.holds_ranges(place):
             spans = self.index.spans(place, operator, value)
             found = self.whole.batches(x) if spans is None else self._within(x, spans)
         else:
@@ -62,6 +70,20 @@ class InvertedScan(Operator):
                 ):
                     yield rows
 
+    async def _similar(self, x: ExecContext, trigrams: Collection[str], needed: int) -> AsyncIterator[Rows]:
+        x.env.scans[self.index.target] += 1
+        if needed <= len(trigrams):
+            async for found in candidates(x, self.index.trigram_starts(self.search.place, trigrams), needed):
+                async for rows in self._fetch(x, list(map(self.table.primary.location.absolute, found))):
+                    yield rows
+
+    async def _fetch(self, x: ExecContext, keys: list[bytes]) -> AsyncIterator[Rows]:
+        for first in range(0, len(keys), FETCHED_ROWS):
+            piece = keys[first : first + FETCHED_ROWS]
+            await x.yield_to_loop(4 * len(piece))  # the rows are mostly large
+            async for rows in self.fetcher.rows(x, piece):
+                yield rows
+
     async def _found(self, x: ExecContext, wanted: list[list[bytes]]) -> AsyncIterator[Rows]:
         x.env.scans[self.index.target] += 1
         seen = ValueSet(x.lasting_account())
@@ -72,11 +94,8 @@ class InvertedScan(Operator):
                 keys = [self.table.primary.location.absolute(key[len(start) :]) for key, _ in entries]
                 if len(wanted) > 1:
                     keys = await interruptible(partial(seen.keep_new, keys, keys))
-                for first in range(0, len(keys), FETCHED_ROWS):
-                    piece = keys[first : first + FETCHED_ROWS]
-                    await x.yield_to_loop(4 * len(piece))  # the rows are mostly large
-                    async for rows in self.fetcher.rows(x, piece):
-                        yield rows
+                async for rows in self._fetch(x, keys):
+                    yield rows
 
 
 async def _rarest(x: ExecContext, starts: list[bytes]) -> bytes:
