@@ -66,6 +66,8 @@ SCHEMA = (
     "ANALYZE",
 )
 LOOP = "DO $$ BEGIN FOR i IN 1..{} LOOP {} END LOOP; END $$"
+TREE = """WITH RECURSIVE tree AS (SELECT 1 AS id UNION ALL
+    SELECT c.id FROM tree, generate_series(0, 1) k, codes c WHERE c.id = 2 * tree.id + k AND tree.id < 128) TABLE tree"""
 TAKE = "UPDATE stock SET amount = amount - 1 WHERE id = i;"
 
 
@@ -102,6 +104,7 @@ def test_statements_for_200_rows_need_few_requests(monkeypatch):
             + " OR ".join(f"(id = {n} AND n = {n}) OR code = {n}" for n in range(8)),
             4,
         ),
+        (TREE, 8),
         ("SELECT amount_of(g) FROM generate_series(1, 200) g", 2),
     ):
         requests.clear()
