@@ -27,7 +27,7 @@ def _visit(node: lo.Logical) -> lo.Logical:
         return node
     for row, other in ((node.right, node.left), (node.left, node.right)):
         values = _values_of(row)
-        if values and any(not values.keys().isdisjoint(columns_of(one)) for one in node.conditions):
+        if values and any(not values.keys().isdisjoint(columns_of(test)) for test in node.conditions):
             conditions = [fold(substitute(condition, values)) for condition in node.conditions]
             return lo.project(push(other, conditions), node.columns, values)
     return node
