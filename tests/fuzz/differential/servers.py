@@ -78,7 +78,7 @@ _PRIMARY_KEYS: Final = """
     SELECT indrelid::regclass, relname FROM pg_index JOIN pg_class c ON c.oid = indexrelid
     WHERE relnamespace = 'drawn'::regnamespace AND relkind = 'i' AND indisprimary"""
 _DATA_EXCEPTION: Final = r"(?:22|0A000 cannot convert)"
-# With these support functions, PostgreSQL's planner makes a constant range contain NULL, or not, instead of giving NULL.
+# With these support functions, PostgreSQL's planner says true or false to whether a constant range contains NULL.
 _KEEP_RANGE_TESTS_STRICT: Final = """
     UPDATE pg_proc SET prosupport = 0 WHERE proname IN ('range_contains_elem', 'elem_contained_by_range')"""
 _STORED_EXPRESSIONS: Final = """

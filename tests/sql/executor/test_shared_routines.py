@@ -67,7 +67,8 @@ SCHEMA = (
 )
 LOOP = "DO $$ BEGIN FOR i IN 1..{} LOOP {} END LOOP; END $$"
 TREE = """WITH RECURSIVE tree AS (SELECT 1 AS id UNION ALL
-    SELECT c.id FROM tree, generate_series(0, 1) k, codes c WHERE c.id = 2 * tree.id + k AND tree.id < 128) TABLE tree"""
+    SELECT c.id FROM tree, generate_series(0, 1) k, codes c
+    WHERE c.id = 2 * tree.id + k AND tree.id < 128) TABLE tree"""
 TAKE = "UPDATE stock SET amount = amount - 1 WHERE id = i;"
 
 
