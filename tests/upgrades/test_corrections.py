@@ -32,6 +32,7 @@ RESULTS = {
     "letter case": (22, "upper('i' || t COLLATE \"tr-x-icu\")", "IA12", "İA12"),
     "ilike": (22, "('É' || t ILIKE 'é%' COLLATE \"C\")::text", "true", "false"),
     "character class": (22, "substring('é' || t COLLATE \"C\" FROM '\\w+')", "éa12", "a12"),
+    "descendants": (22, "(j @? 'strict $.** ? (!(@.a == 1))')::text", "false", "true"),
     "quarter": (22, "(extract(quarter FROM i) < 0)::text", "false", "true"),
 }
 """The cluster version that stored an expression, and its results then and now."""

@@ -49,13 +49,14 @@ from txndb.sql.types.corrections import Correction
 from txndb.sql.types.postgres_versions import POSTGRES_18
 from txndb.upgrades.maintenance import as_root_in
 
+_JSON_PATHS: Final = re.compile(r"jsonb_path|json_(exists|query|table|value)|@[?@]")
 WORDS: Final = {
     Correction.EXPRESSIONS: re.compile("."),
     Correction.ROWS_AND_XML: re.compile(r"between|\)\s*(is\b|isnull|notnull)|xpath|xml_is_well|execute"),
-    Correction.COLLATIONS: re.compile("."),
+    Correction.COLLATIONS_AND_PATHS: re.compile("."),
     Correction.RESULTS_OF_18: re.compile(
         r'\^|\bpow|quarter|qtr|\.\s*extract|"extract"|date_part|ts_headline|execute'
-        r"|jsonb_path|json_(exists|query|table|value)|@[?@]"
+        f"|{_JSON_PATHS.pattern}"
     ),
 }
 """For each correction, what the text of a routine contains in lower case if its results may change."""
@@ -226,7 +227,9 @@ class Survey:
         )
         for correction, words in WORDS.items():
             is_needless = correction is Correction.RESULTS_OF_18 and has_results_of_18
-            if correction is Correction.COLLATIONS and "collate" not in function.body.lower():
+            if correction is Correction.COLLATIONS_AND_PATHS and not _may_collate_or_descend(
+                function.body.lower()
+            ):
                 is_needless = not self._has_collations(catalog, function.database_id)
             if function.corrections < correction <= wanted and not is_needless and function.sql_body is None:
                 if words.search(function.body.lower()):
@@ -268,3 +271,8 @@ def holders_in(
     for part, _, definition in _parts(table):
         if part.kind in KEPT or catalog.is_temporary(table):
             yield part, calls.of(definition)
+
+
+def _may_collate_or_descend(body: str) -> bool:
+    """Whether the text of a routine names a collation, or may evaluate a strict JSON path with `.**`."""
+    return "collate" in body or bool(_JSON_PATHS.search(body) and ("**" in body or "jsonpath" in body))

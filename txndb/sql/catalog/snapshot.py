@@ -392,7 +392,7 @@ class Catalog:
         """Return the last `Correction` with which a database's definitions are stored at a cluster version."""
         database = self.role_or_database(database_id)
         asks_for_15 = isinstance(database, DatabaseDesc) and database.asks_for_results_of_15
-        if cluster_version < Correction.COLLATIONS:
+        if cluster_version < Correction.COLLATIONS_AND_PATHS:
             return cluster_version
         return Correction.RESULTS_OF_18 - 1 if asks_for_15 else ALL_CORRECTIONS
 

@@ -23,8 +23,10 @@ class Correction(enum.IntEnum):
     """
     ROWS_AND_XML = 22
     """BETWEEN on rows, IS NULL on nested rows, and the functions that read XML."""
-    COLLATIONS = 23
-    """Letter case and character classes under a collation, and the collations of a composite value's fields."""
+    COLLATIONS_AND_PATHS = 23
+    """Letter case and character classes under a collation, the collations of a composite value's fields, and what
+    follows `.**` in a strict JSON path.
+    """
     RESULTS_OF_18 = 24
     """The results that PostgreSQL 16 to 18 corrected, in a database with FUNCTION_VERSION 15 (`Revision`)."""
 
@@ -32,12 +34,14 @@ class Correction(enum.IntEnum):
 ALL_CORRECTIONS: Final = max(Correction).value
 AS_STATEMENT: Final = ALL_CORRECTIONS + 1
 """Marks the syntax of a definition that stores no results, and so means what it would mean in a statement."""
-UNCORRECTED: Final = ContextVar("uncorrected", default=False)
-"""Whether the running call belongs to a definition that was stored before its function was corrected."""
+UNCORRECTED: Final[ContextVar[Correction | None]] = ContextVar("uncorrected", default=None)
+"""If the running call belongs to a definition that was stored before its function was corrected, the first
+correction that it lacks.
+"""
 
 
-def call_uncorrected(function: Callable[..., Datum], *values: Datum) -> Datum:
-    token = UNCORRECTED.set(True)
+def call_uncorrected(lacking: Correction, function: Callable[..., Datum], *values: Datum) -> Datum:
+    token = UNCORRECTED.set(lacking)
     try:
         return function(*values)
     finally:

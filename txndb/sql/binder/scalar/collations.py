@@ -100,8 +100,10 @@ def bind_collate(st: BindContext, value: Expr, clause: ast.Collate) -> Expr:
 
 
 def follows_collations(st: BindContext) -> bool:
-    """Return whether the expression that is being bound has `Correction.COLLATIONS`."""
-    return not isinstance(st.expression, ast.Correctable) or st.corrects(st.expression, Correction.COLLATIONS)
+    """Return whether the expression that is being bound has `Correction.COLLATIONS_AND_PATHS`."""
+    return not isinstance(st.expression, ast.Correctable) or st.corrects(
+        st.expression, Correction.COLLATIONS_AND_PATHS
+    )
 
 
 def _collations_in(exprs: Sequence[Expr]) -> Iterator[Collation]:

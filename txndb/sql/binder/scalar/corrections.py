@@ -13,6 +13,7 @@ its arguments allow the two results to differ. Other indexes therefore stay in u
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from functools import partial
 from typing import Final, TypeVar
 
@@ -36,19 +37,20 @@ _XML_FUNCTIONS: Final = (
 )
 _LAZY_QUANTIFIER: Final = re.compile(r"[*+?}]\?")
 _DECIMAL_POINT: Final = re.compile("[.Dd]")
+_STRICT_DESCENT: Final = re.compile(r"^strict .*\.\*\*.*[?\[(]", re.DOTALL)
 _SIGNED_PATH: Final = re.compile(r"(^|exists )\(*[-+]")
 
 
 def as_defined(st: BindContext, node: ast.Correctable, bound: Expr) -> Expr:
     """Return a bound call of a built-in, or its older form if `node` belongs to an older definition."""
     is_stored = node.corrections < ALL_CORRECTIONS or st.resolver is not None
-    if not (is_stored and isinstance(bound, Call) and _may_differ(bound)):
+    if not (is_stored and isinstance(bound, Call)):
         return bound
-    if not st.corrects(
-        node, Correction.ROWS_AND_XML if bound.name in _XML_FUNCTIONS else Correction.EXPRESSIONS
-    ):
-        older = partial(call_uncorrected, bound.fn)
-        return replace(bound, name=f"uncorrected {bound.name}", fn=older, source=None, operator=False)
+    for correction in _corrections_of(bound):
+        if not st.corrects(node, correction):
+            older = partial(call_uncorrected, correction, bound.fn)
+            name = f"uncorrected {bound.name} {correction}"
+            return replace(bound, name=name, fn=older, source=None, operator=False)
     return bound
 
 
@@ -60,9 +62,18 @@ def with_corrections(syntax: T, corrections: int) -> T:
     )
 
 
-def _may_differ(call: Call) -> bool:
+def _corrections_of(call: Call) -> Iterator[Correction]:
+    """Yield the corrections that may change the result of a call, in their order."""
+    if _may_differ(call):
+        yield Correction.EXPRESSIONS
     if call.name in _XML_FUNCTIONS:
-        return True
+        yield Correction.ROWS_AND_XML
+    if any(arg.type.oid == JSONPATH.oid and _may_contain(arg, _STRICT_DESCENT) for arg in call.args):
+        yield Correction.COLLATIONS_AND_PATHS
+
+
+def _may_differ(call: Call) -> bool:
+    """Whether `Correction.EXPRESSIONS` may change the result of a call."""
     if call.name == "to_char":
         return call.args[0].type.oid in (FLOAT4.oid, FLOAT8.oid) and _may_contain(
             call.args[1], _DECIMAL_POINT

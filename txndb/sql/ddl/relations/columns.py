@@ -280,7 +280,7 @@ def _retyped(c: DdlContext, table: TableDesc, new: ColumnDesc) -> TableDesc:
     """
     # No stored value relies on how an expression has ignored a collation that the column is only now getting.
     has_new_collation = column_type(new).collation != column_type(table.column_at(new.position)).collation
-    corrections = Correction.COLLATIONS if has_new_collation else 0
+    corrections = Correction.COLLATIONS_AND_PATHS if has_new_collation else 0
 
     def draft(_part: object, _field: str, one: Definition) -> Definition:
         if new.position not in one.own_columns:

@@ -13,6 +13,7 @@ from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.large_values import paced
 from txndb.sql.types.context import EvalContext
+from txndb.sql.types.corrections import UNCORRECTED
 from txndb.sql.types.json.pathcode import collect, compile_path, is_data_error
 from txndb.sql.types.json.pathitems import Run
 from txndb.sql.types.json.pathtimes import PathDateTime
@@ -33,7 +34,7 @@ def _run(
 
     `only_any` means that the caller only asks whether an item exists, so lax mode stops at the first one.
     """
-    items, witnesses = compile_path(path)
+    items, witnesses = compile_path(path, UNCORRECTED.get())
     root = load(value)
     values = load(variables)
     if type(values) is not dict:
@@ -60,7 +61,7 @@ def items_of(
     only_any: bool = False,
 ) -> list[Any]:
     """Evaluate a JSON path over loaded values for SQL/JSON. With `only_any`, lax mode stops at the first item."""
-    items, witnesses = compile_path(path)
+    items, witnesses = compile_path(path, UNCORRECTED.get())
     return collect(
         (witnesses if only_any else items)(Run(root, variables, ctx, reads_zone_names), root, 0), []
     )

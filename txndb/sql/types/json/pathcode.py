@@ -21,7 +21,7 @@ from txndb.encoding.generated import define
 from txndb.exceptions import SqlError, sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.large_values import FEW_PARTS, PART_BYTES, Progress, pause, text_cache
-from txndb.sql.types.corrections import UNCORRECTED
+from txndb.sql.types.corrections import UNCORRECTED, Correction
 from txndb.sql.types.json import pathitems
 from txndb.sql.types.json.pathitems import NUMBERS, Run, Subscript
 from txndb.sql.types.json.pathtext import Node, like_regex, parse, without_parentheses
@@ -54,6 +54,7 @@ _LENIENT_MEMBER: Final = "if type(item) is dict and {0} in item:\nitem = item[{0
 _STRICT_MEMBER: Final = "item = item[{0}] if type(item) is dict and {0} in item else refuse_member(item, {0})"
 _CONTINUE: Final = "pause()\nyield from {0}(run, current, size, item)"
 _UNWRAP: Final = ("for item in each(item) if type(item) is list else (item,):", None)
+_ARRAY_SIZE: Final = ("if type(item) is list:\nitem = len(item)", None)
 _YIELD: Final = ("yield item", None)
 
 # A comparison first looks for a single scalar on each side. These templates give None where they find none.
@@ -90,9 +91,10 @@ class CompiledPath(NamedTuple):
 
 
 @text_cache(512)
-def compile_path(text: str) -> CompiledPath:
+def compile_path(text: str, lacking: Correction | None) -> CompiledPath:
+    """`lacking` is the value of `UNCORRECTED`."""
     mode, tree = parse(text)
-    return _Compiler(is_lax=mode == "lax").expression(tree)
+    return _Compiler(is_lax=mode == "lax", is_corrected=lacking is None).expression(tree)
 
 
 def is_data_error(error: SqlError) -> bool:
@@ -136,8 +138,11 @@ def _factory(templates: tuple[str, ...]) -> Callable[..., Any]:
 class _Compiler:
     """Translates the nodes of one path."""
 
-    def __init__(self, *, is_lax: bool) -> None:
+    def __init__(self, *, is_lax: bool, is_corrected: bool) -> None:
         self._is_lax = is_lax
+        self._is_corrected = is_corrected
+        self._is_lenient = is_lax
+        """Whether the expression that is being translated ignores a wrong structure from its first step on."""
         self._unwrap: list[Instruction] = [_UNWRAP] if is_lax else []
         self._progress = Progress()
 
@@ -167,11 +172,15 @@ class _Compiler:
         match node := without_parentheses(node):
             case ("path", start, steps):
                 instructions = self._instructions(start)
-                is_lenient = self._is_lax
+                outer = is_lenient = self._is_lenient
                 for step in steps:
                     self._progress.add(4 * PART_BYTES)
                     instructions += self._step(step, is_lenient=is_lenient)
                     is_lenient |= step[0] == "deep"
+                    self._is_lenient |= (
+                        is_lenient and self._is_corrected
+                    )  # This reaches filters and subscripts.
+                self._is_lenient = outer
                 return instructions
             case ("sign", sign, inner):
                 convert = partial(pathitems.apply_sign, sign)
@@ -200,6 +209,8 @@ class _Compiler:
                 return [*self._unwrap, (_FILTER, self._condition(condition))]
             case ("method", "keyvalue", _):
                 return [*self._unwrap, (_EXPAND, pathitems.key_values)]
+            case ("method", "size", _) if self._is_lenient and not self._is_lax:
+                return [_ARRAY_SIZE]
         _, name, arguments = step
         method = (_CONVERT, partial(pathitems.apply_method, name, arguments, self._is_lax))
         return [method] if name in ("type", "size") else [*self._unwrap, method]
@@ -266,8 +277,7 @@ def _peek(node: Node) -> list[Instruction]:
 def _calculate(sign: str, left: Operand, right: Operand, run: Run, current: Any, size: int) -> Decimal:
     pause()
     numbers = []
-    for side, operand in (("left", left), ("right", right)):
-        items = operand(run, current, size)
+    for side, items in (("left", left(run, current, size)), ("right", right(run, current, size))):
         if len(items) != 1 or type(items[0]) not in NUMBERS:
             message = f"{side} operand of jsonpath operator {sign} is not a single numeric value"
             raise sql_error(SqlState.SINGLETON_SQL_JSON_ITEM_REQUIRED, message)
@@ -278,7 +288,7 @@ def _calculate(sign: str, left: Operand, right: Operand, run: Run, current: Any,
 def _signed_witness(items: Items, unsigned: Items, run: Run, current: Any, size: int) -> Iterator[Any]:
     """In lax mode, the test whether an expression has an item lets a sign skip those that are no numbers."""
     candidates: Iterable[Any]
-    if UNCORRECTED.get():
+    if UNCORRECTED.get() is Correction.EXPRESSIONS:
         candidates = items(run, current, size)
     else:
         operands = collect(unsigned(run, current, size), [])
