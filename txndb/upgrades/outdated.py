@@ -227,7 +227,7 @@ class Survey:
         )
         for correction, words in WORDS.items():
             is_needless = correction is Correction.RESULTS_OF_18 and has_results_of_18
-            if correction is Correction.COLLATIONS_AND_PATHS and not _may_collate_or_descend(
+            if correction is Correction.COLLATIONS_AND_PATHS and not _has_collation_or_path(
                 function.body.lower()
             ):
                 is_needless = not self._has_collations(catalog, function.database_id)
@@ -273,6 +273,6 @@ def holders_in(
             yield part, calls.of(definition)
 
 
-def _may_collate_or_descend(body: str) -> bool:
-    """Whether the text of a routine names a collation, or may evaluate a strict JSON path with `.**`."""
-    return "collate" in body or bool(_JSON_PATHS.search(body) and ("**" in body or "jsonpath" in body))
+def _has_collation_or_path(body: str) -> bool:
+    """Whether the text of a routine names a collation, or evaluates a JSON path, which may be an argument."""
+    return "collate" in body or bool(_JSON_PATHS.search(body))
