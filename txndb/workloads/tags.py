@@ -25,18 +25,21 @@ _CHANGES: Final = (
     "UPDATE tags SET k = {n} % 8 WHERE k = {k}",
     "DELETE FROM tags WHERE a @> ARRAY[{tag}] AND k + 0 = {k}",
 )
+_WORDS: Final = "n::text || ' ' || k::text"
 _DEFINITIONS: Final = (
     "CREATE INDEX CONCURRENTLY IF NOT EXISTS tags_a ON tags USING gin (a)",
     "CREATE UNIQUE INDEX CONCURRENTLY IF NOT EXISTS tags_n ON tags (abs(n))",
-    "DROP INDEX IF EXISTS tags_a, tags_n, tags_r, tags_v, tags_c, tags_u",
+    "DROP INDEX IF EXISTS tags_a, tags_n, tags_r, tags_v, tags_c, tags_u, tags_t",
     "CREATE INDEX CONCURRENTLY IF NOT EXISTS tags_r ON tags USING gist (int4range(n, n + k))",
     "CREATE INDEX CONCURRENTLY IF NOT EXISTS tags_v ON tags USING hnsw ((ARRAY[n, k]::vector(2)) vector_l2_ops)",
+    f"CREATE INDEX CONCURRENTLY IF NOT EXISTS tags_t ON tags USING gin (({_WORDS}) gin_trgm_ops)",
 )
 _DEFINING: Final = 0.25
 _LOOKS: Final = (
     ("a @> '{1}'", "1 = ANY (a)"),
     ("abs(n) BETWEEN 0 AND 99", "true"),
     ("int4range(n, n + k) @> 6", "n <= 6 AND 6 < n + k"),
+    (f"({_WORDS}) % '12 3'::text", f"similarity({_WORDS}, '12 3') >= 0.3"),
     (
         "true ORDER BY ARRAY[n, k]::vector(2) <-> '[5,0]', k LIMIT 2",
         "true ORDER BY (n - 5) * (n - 5) + k * k, k LIMIT 2",
@@ -69,6 +72,7 @@ class Tags:
         self._looks: tuple[tuple[str, str], ...] = _LOOKS
 
     async def set_up(self, client: SqlClient) -> None:
+        await client.single("CREATE EXTENSION IF NOT EXISTS pg_trgm")
         await client.single("CREATE TABLE tags (k INT PRIMARY KEY, n INT, a INT[])")
         await client.single(
             "INSERT INTO tags SELECT k, k, ARRAY[k % 2] FROM generate_series(2, 6) k", writes=True

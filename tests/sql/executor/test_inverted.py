@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from tests.support.sql.harness import Database, rows, run_async, run_script
+from tests.support.sql.harness import Database, outcome, rows, run_async, run_script
 from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc
 from txndb.sql.executor.operators import similarity_search
@@ -190,5 +190,18 @@ def test_earlier_trigram_index_serves_similarity_only_once_it_is_rebuilt():
             assert await rows(session, "SELECT k FROM t WHERE s LIKE '%ord'") == [(1,)]
             assert await rows(session, "SELECT k FROM t WHERE s % 'wor' ORDER BY k") == [(1,), (2,)]
             await session.execute("REINDEX TABLE t")
+
+    run_async(run())
+
+
+def test_search_by_similarity_locks_out_a_similar_row():
+    async def run():
+        db = Database()
+        reader, writer = await db.session(), await db.session()
+        await run_script(reader, "CREATE EXTENSION pg_trgm; CREATE TABLE t (k int PRIMARY KEY, s text)")
+        await run_script(reader, "CREATE INDEX ON t USING gin (s gin_trgm_ops); SET enable_seqscan = off")
+        await run_script(reader, "BEGIN; INSERT INTO t VALUES (1, 'one'); SELECT k FROM t WHERE s % 'word'")
+        await run_script(writer, "SET lock_timeout = 1; INSERT INTO t VALUES (2, 'other')")
+        assert (await outcome(writer, "INSERT INTO t VALUES (3, 'words')")).error == "55P03"
 
     run_async(run())
