@@ -15,6 +15,7 @@ SHARE = "SELECT pg_advisory_xact_lock_shared(1)"
 TRY = "SELECT pg_try_advisory_xact_lock(1)"
 WRITE = "UPDATE t SET v = v + 1 WHERE k = 1"
 MANY = "SELECT count(pg_advisory_xact_lock(id)) FROM generate_series(1, 50) id"
+EACH = "SELECT id, pg_advisory_xact_lock(id) FROM generate_series(1, 50) id"
 HELD = "SELECT objid, mode, granted, pid FROM pg_locks WHERE locktype = 'advisory' ORDER BY 1, 2, 3, 4"
 LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 ENDINGS = [
@@ -59,7 +60,7 @@ def free_count(world):
     return world.at(3, f"SELECT count(*) FROM {keys} id WHERE pg_try_advisory_xact_lock(id)")[0][0]
 
 
-@pytest.mark.parametrize("statement", [LOCK, MANY])
+@pytest.mark.parametrize("statement", [LOCK, MANY, EACH])
 def test_free_locks_take_three_requests_and_no_write(world, requests, statement):
     Client(world, 2, statement)
     assert list(map(type, requests)) == [api.LockVacant, api.Validate, api.Release]
@@ -144,6 +145,16 @@ def test_statement_that_waits_for_one_of_many_locks_holds_only_the_earlier_ones(
     holder.do("SELECT pg_advisory_xact_lock(4)", "COMMIT")
     assert taker.outcome(within_s=2) == OK
     assert len(world.at(1, HELD)) == 50
+
+
+def test_rows_that_are_not_fetched_take_no_locks(world):
+    client = Client(world, 2, "BEGIN", f"{EACH} LIMIT 2", f"DECLARE c CURSOR FOR {EACH}", "FETCH 3 FROM c")
+    assert len(world.at(1, HELD)) == 3
+    session = client.connection._session
+    world.run(session.prepare("", EACH))
+    session.bind("", "")
+    world.run(session.run_portal("", max_rows=4))
+    assert len(world.at(1, HELD)) == 4
 
 
 def test_delayed_duplicate_does_not_take_a_released_lock_again(world, requests):

@@ -106,6 +106,8 @@ class Builder:
         """How many of the scans built so far lock rows in any way."""
         self._subquery_depth = int(is_correlated)
         """The number of correlated subqueries around the node that is being built."""
+        self._result: ph.Physical | None = None
+        """The node of the current root."""
         self._source: ph.Physical | None = None
         """The node whose rows the current root returns or modifies, without a further filter or join."""
 
@@ -140,7 +142,7 @@ class Builder:
         `keys_of` gives the keys of the rows to modify.
         """
         before = self._locking
-        self._source = node
+        self._source = self._result = node
         while isinstance(self._source, ph.ProjectRows | ph.LimitRows):
             self._source = self._source.input
         built = self.build(node)
@@ -274,7 +276,10 @@ class Builder:
             return _projection(self.build(below.input), self.gen(below.input), node.exprs, below.conditions)
         project = _drawing_projection if self.effects.possible and draws_of(node.exprs) else _projection
         rows = self._input(below, node.exprs)
-        if self.effects.possible:
+        if node is self._result and isinstance(rows, ops.OneRowPerBatch) and not self._locking:
+            gen = self.gen(below)
+            rows.inputs = [locking_ahead(one, gen, node.exprs, is_on_demand=True) for one in rows.inputs]
+        elif self.effects.possible:
             rows = locking_ahead(rows, self.gen(below), node.exprs)
         return project(rows, self.gen(below), node.exprs)
 

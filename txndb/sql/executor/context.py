@@ -182,6 +182,7 @@ class ExecContext:
         "changed",
         "deferred",
         "env",
+        "is_read_to_end",
         "origin",
         "params",
         "shared",
@@ -216,6 +217,8 @@ class ExecContext:
         """The working tables of recursive CTEs and the results of data-modifying CTEs, by number."""
         self.unlocked: ReadView | None = None
         """The view through which the scans under the enclosing `LockRows` read the tables whose rows it will lock."""
+        self.is_read_to_end = False
+        """Whether the caller is known to take all rows of a query that writes nothing."""
         self.work = StatementState()
         self.changed: Spool[QueueEntry] | None = None
         """The row changes to check and the triggers to fire at the end of the statement (`constraint_queue`)."""
@@ -296,6 +299,7 @@ class ExecContext:
     def with_params(self, params: Sequence[Datum]) -> ExecContext:
         """Return a copy with other parameters, for a subplan."""
         inner = object.__new__(ExecContext)
+        inner.is_read_to_end = False
         inner.view = self.view
         inner.params = params
         inner.env = self.env

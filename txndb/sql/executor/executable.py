@@ -251,6 +251,8 @@ class Executable:
         operator = self.operator
         if not isinstance(operator, Operator):
             return operator.run(x)
+        if self.may_wait:
+            x.is_read_to_end = not self.may_write
         return _stored(operator, x) if self._has_many_rows else _counted(operator, x)
 
     def stream(self, x: ExecContext, *, to_the_end: bool = False) -> AsyncIterator[list[Row]]:
@@ -269,6 +271,7 @@ class Executable:
 
     def _batches(self, x: ExecContext, to_the_end: bool) -> AsyncIterator[Rows]:
         assert isinstance(self.operator, Operator)
+        x.is_read_to_end = to_the_end
         batches = self.operator.batches(x)
         if self.shares_rows:
             batches = _releasing_shared(x, batches)

@@ -31,11 +31,13 @@ class LockAhead(Operator):
     input: Operator
     make: Batch
     shared: bool
+    is_on_demand: bool
+    """Whether the locks are for the query's result, of which the client may fetch only a part."""
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         async for batch in self.input.batches(x):
             keys: Rows = []
-            if len(batch) > 1:
+            if len(batch) > 1 and (x.is_read_to_end or not self.is_on_demand):
                 with suppress(SqlError):  # The call reports it, when it has reached that row.
                     keys = await x.map(self.make, batch)
             if keys := [key for key in keys if None not in key]:
@@ -43,11 +45,13 @@ class LockAhead(Operator):
             yield batch
 
 
-def locking_ahead(below: Operator, gen: Codegen, exprs: Iterable[Expr]) -> Operator:
+def locking_ahead(
+    below: Operator, gen: Codegen, exprs: Iterable[Expr], *, is_on_demand: bool = False
+) -> Operator:
     """Return the input for an operator that evaluates `exprs` for every row of each batch of `below`."""
     match [expr for expr in exprs if not isinstance(expr, Col | Const | Param)]:
         case [Call(name=name, args=args)] if name in _IS_SHARED:
             calls = (node for arg in args for node in walk(arg) if isinstance(node, Call))
             if not any(call.volatility == "v" or call.needs == "session" for call in calls):
-                return LockAhead(below, batch_project(gen, args), _IS_SHARED[name])
+                return LockAhead(below, batch_project(gen, args), _IS_SHARED[name], is_on_demand)
     return below
