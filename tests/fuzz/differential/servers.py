@@ -259,7 +259,7 @@ class Servers:
         """Open a new txndb session, and recreate an empty schema on both servers."""
         self.txndb.client.connection.finish()
         self.txndb = Session(self._urls[1])
-        self.postgres.send("ROLLBACK; RESET ALL; DISCARD TEMP")
+        self.postgres.send("ROLLBACK; RESET ROLE; RESET ALL; DISCARD TEMP")
         for session in (self.postgres, self.txndb):
             session.query("DROP SCHEMA IF EXISTS drawn CASCADE; CREATE SCHEMA drawn")
             session.query(
