@@ -12,6 +12,7 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.modify.relation import OnConflict, ResultRelation, may_see_rows
 from txndb.sql.executor.modify.routing import TupleRouter
 from txndb.sql.executor.spill.stores import ResultRows
+from txndb.sql.optimizer.conditions import may_fail
 from txndb.sql.plan.physical import (
     ConstantRows,
     DeletePlan,
@@ -95,6 +96,9 @@ class CompiledDml:
     @cached_property
     def may_hold_rows(self) -> bool:
         """Whether no clause can tell if the earlier rows have been written yet."""
+        # RETURNING is evaluated late for a held row, so its errors and sequence values would be out of turn.
+        if any(map(may_fail, self._returned)):
+            return False
         exprs = [*self._returned, *(expr for action in self.actions for expr in action.exprs)]
         return not (self.conflict or self.target.is_view or self.check_options or may_see_rows(exprs))
 
