@@ -65,6 +65,8 @@ SCHEMA = (
     "INSERT INTO codes SELECT g, g FROM generate_series(1, 3000) g",
     "ANALYZE",
 )
+FIRST_AMOUNT = """CREATE FUNCTION first_amount() RETURNS int LANGUAGE sql STABLE SECURITY DEFINER
+    AS 'SELECT amount FROM stock WHERE id = 1'"""
 LOOP = "DO $$ BEGIN FOR i IN 1..{} LOOP {} END LOOP; END $$"
 TREE = """WITH RECURSIVE tree AS (SELECT 1 AS id UNION ALL
     SELECT c.id FROM tree, generate_series(0, 1) k, codes c
@@ -107,6 +109,7 @@ def test_statements_for_200_rows_need_few_requests(monkeypatch):
         ),
         (TREE, 8),
         ("SELECT amount_of(g) FROM generate_series(1, 200) g", 2),
+        ("SELECT amount_of(amount_of(2) + g + amount_of(g)) FROM generate_series(1, 200) g", 4),
     ):
         requests.clear()
         world.execute(session, sql)
@@ -141,6 +144,36 @@ def test_sequence_value_is_drawn_after_the_locks_of_earlier_statements():
     gate.set()
     world.finish(later)
     assert world.at(1, "SELECT node FROM ledger WHERE item = 1 ORDER BY id") == [(3,), (2,)]
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        "coalesce(amount_of(g), amount_of(g + 100))",
+        "first_amount() = 0 OR amount_of(g + 100) = 0",
+        "amount_of(g + coalesce(amount_of(g), 100))",
+    ],
+)
+def test_call_that_depends_on_the_result_of_another_does_not_wait_for_rows_that_it_never_reads(expression):
+    world = LeaseWorld()
+    world.at(1, *SCHEMA[:2], SCHEMA[6], FIRST_AMOUNT)
+    world.execute(world.connect(3), "BEGIN", "UPDATE stock SET amount = 50 WHERE id = 105")
+    session = world.connect(2)
+    world.execute(session, "SET lock_timeout = '1s'", "BEGIN", "UPDATE stock SET amount = 0 WHERE id = 1")
+    assert len(world.execute(session, f"SELECT {expression} FROM generate_series(1, 9) g")) == 9
+
+
+def test_returning_is_evaluated_for_each_row_with_a_trigger_before_the_next_row():
+    with txndb.connect(":memory:", autocommit=True) as connection:
+        connection.execute("""
+            CREATE TABLE t (id serial PRIMARY KEY, n int UNIQUE);
+            INSERT INTO t (n) VALUES (1), (2), (3);
+            CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
+            CREATE TRIGGER kept BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION keep()""")
+        drawn = connection.execute("UPDATE t SET n = nextval('t_id_seq') RETURNING n, nextval('t_id_seq')")
+        assert drawn.fetchall() == [(4, 5), (6, 7), (8, 9)]
+        with pytest.raises(txndb.DataError, match="division by zero"):
+            connection.execute("UPDATE t SET n = 0 RETURNING 1 / n")
 
 
 def test_copy_names_the_line_of_a_duplicate_among_rows_with_triggers():

@@ -157,6 +157,7 @@ _LOOKUPS = (
 _CALLERS = (
     "SELECT g, lookup(nullif(g, 3)) FROM generate_series(0, 26) g",
     "SELECT g, lookup(lookup(g % 12)) FROM generate_series(0, 26) g",
+    "SELECT g, coalesce(lookup(g), lookup(g - 20), lookup(2)) FROM generate_series(10, 40) g",
     "SELECT g, CASE WHEN g <> 9 THEN lookup(g) END FROM generate_series(0, 26) g",
     "SELECT g FROM generate_series(10, 40) g WHERE g % 4 = 0 OR lookup(g) > 2",
     "SELECT id, (SELECT sum(lookup(g)) FROM generate_series(10 + id, 16) g) FROM kinds",

@@ -164,6 +164,8 @@ class Codegen:
         """Whether the source runs for many rows, so that it pays to compute invariant calls only once."""
         self._has_lookups = False
         """Whether the source calls a function for each row whose calls may share their query."""
+        self._lookup_count = 0
+        """How many calls of such functions it has, including those that are the same for all rows."""
         self._is_repeatable = True
         """Whether the source has no effect and no other routine for each row, so that it may be evaluated twice."""
         self._nodes = 0
@@ -255,6 +257,7 @@ class Codegen:
         self._free.update(free)
         self.row_names |= part.row_names
         self._has_lookups |= part._has_lookups
+        self._lookup_count += part._lookup_count
         self._is_repeatable &= part._is_repeatable
         name = self.temp()
         arguments = ", ".join([*part.row_names, *free])
@@ -352,6 +355,7 @@ class Codegen:
         checks: list[str] = []
         names: list[str] = []
         template = expr.source
+        self._lookup_count += isinstance(expr.fn, RoutineCall) and expr.fn.is_lookup
         if expr.volatility == "v":
             self._is_repeatable = False
         elif isinstance(expr.fn, RoutineCall) and self.repeats:
@@ -631,13 +635,17 @@ class Codegen:
                 SqlState.STATEMENT_TOO_COMPLEX, "expression is too complex", detail="It is nested too deeply."
             ) from None
         may_share = self._has_lookups and self._is_repeatable and self.is_steady
-        return partial(_sharing_calls, made) if may_share and arguments == "rows, p, ctx" else made
+        if may_share and arguments == "rows, p, ctx":
+            return partial(_sharing_calls, made, has_several=self._lookup_count > 1)
+        return made
 
 
-def _sharing_calls(function: Batch, rows: Sequence[Row], params: Sequence[Datum], env: EvalContext) -> Any:
+def _sharing_calls(
+    function: Batch, rows: Sequence[Row], params: Sequence[Datum], env: EvalContext, *, has_several: bool
+) -> Any:
     if len(rows) < SHARED_CALLS_MIN or env.routines is None:
         return function(rows, params, env)
-    return env.routines.sharing_calls(partial(function, rows, params, env))
+    return env.routines.sharing_calls(lambda some: function(some, params, env), rows, has_several=has_several)
 
 
 def has_structure(type_: SqlType) -> bool:

@@ -291,7 +291,7 @@ class ExecContext:
 
         The parameter list is extended if it is too short.
         """
-        params = [*self.params, *[None] * (max(slots) + 1 - len(self.params))]
+        params = [*self.params, *[None] * (max(slots, default=-1) + 1 - len(self.params))]
         for slot, value in zip(slots, values, strict=True):
             params[slot] = value
         return self.with_params(params)

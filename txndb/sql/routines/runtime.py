@@ -6,7 +6,6 @@ Each session has one `Routines` object, available as `env.routines`.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Coroutine, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar, cast
 
@@ -21,11 +20,11 @@ from txndb.sql.bridge import bridged, is_bridged, on_new_stack, wait
 from txndb.sql.catalog.acl.lists import EXECUTE
 from txndb.sql.catalog.descriptors import ArgumentDesc, FunctionDesc, TableDesc, TriggerDesc
 from txndb.sql.catalog.rowtypes import row_type_of, use_type
-from txndb.sql.executor.codegen import SHARED_CALLS_MIN, Codegen, Row, row_condition
+from txndb.sql.executor.codegen import Codegen, Row, row_condition
 from txndb.sql.executor.context import ExecContext, WriteWatcher
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.operators.apply import memo_key
-from txndb.sql.executor.routine_runtime import Checkpoint, NeedsRealRunError
+from txndb.sql.executor.routine_runtime import Checkpoint
 from txndb.sql.executor.trigger_events import TriggerEvent
 from txndb.sql.optimizer.routine_bodies import bind_body, bind_when, check_language, located_in
 from txndb.sql.parse import ast
@@ -154,12 +153,12 @@ class Routines:
         call_stack = self.call_stack
         self._running()
         if call.is_lookup and (shared := self._shared) is not None and shared.depth == len(call_stack.places):
-            if shared.is_noting:
-                shared.note(call, tuple(values))
-                return None
             key = memo_key(tuple(values), forms=True)
             if key in (results := shared.results.get(call, {})):
                 return results[key]
+            if shared.is_noting:
+                shared.note(call, key, tuple(values))
+                return None
         checked = call_stack.checked()
         key = call, firing and firing.trigger.id
         if (program := checked.get(key)) is not None:
@@ -199,27 +198,18 @@ class Routines:
                 frame.values[slot] = value
         return self._run(frame)
 
-    def sharing_calls(self, evaluate: Callable[[], T]) -> T:
-        """Evaluate an expression for a batch of rows. See `shared_calls`."""
+    def sharing_calls(
+        self, evaluate: Callable[[Sequence[Row]], T], rows: Sequence[Row], *, has_several: bool
+    ) -> T:
+        """Evaluate an expression that has one call, or several, for a batch of rows. See `shared_calls`."""
         call_stack = self.call_stack
         if not (call_stack.running and call_stack.may_share):
-            return evaluate()
-        unshared = self._running().unshared_calls
+            return evaluate(rows)
         outer = self._shared
-        shared = self._shared = SharedCalls(len(call_stack.places))
+        shared = self._shared = SharedCalls(call_stack, self._running().unshared_calls, self._call_for_all)
         try:
-            with suppress(NeedsRealRunError):
-                call_stack.without_effects(evaluate)
-            shared.is_noting = False
-            for call, arguments in shared.arguments.items():
-                if len(arguments) >= SHARED_CALLS_MIN and call not in unshared:
-                    with suppress(NeedsRealRunError):
-                        shared.results[call] = call_stack.as_dry_run(
-                            None, partial(self._call_for_all, call, arguments)
-                        )
-                    if not shared.results.get(call):
-                        unshared.add(call)
-            return evaluate()
+            shared.prepare(evaluate, rows, has_several=has_several)
+            return evaluate(rows)
         finally:
             self._shared = outer
 

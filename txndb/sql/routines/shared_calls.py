@@ -5,10 +5,16 @@
 An expression is first evaluated for its batch in a dry run, in which such a call only notes its arguments. The query
 then runs for all of them, with the function's role and settings (`executor.runs`). When the expression is evaluated
 for real, each call finds its result. One that does not, for example after an error, is made in the ordinary way.
+
+A result may decide whether another call is made, as in `coalesce(f(a), g(b))`, and a needless query could wait for a
+lock. So with several calls, the dry run of each row stops at the first unknown result, and is repeated later.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -17,9 +23,10 @@ from txndb.primitives.datum import Datum
 from txndb.sql.binder.query.queries import QueryBinder
 from txndb.sql.binder.scalar.inline_subqueries import InlineQuery
 from txndb.sql.binder.scope import BindContext, Scope
-from txndb.sql.bridge import wait
-from txndb.sql.executor.codegen import Row
-from txndb.sql.executor.operators.apply import RUNS_AT_ONCE, memo_key
+from txndb.sql.bridge import wait, yield_point
+from txndb.sql.executor.codegen import SHARED_CALLS_MIN, Row
+from txndb.sql.executor.operators.apply import RUNS_AT_ONCE
+from txndb.sql.executor.routine_runtime import NeedsRealRunError
 from txndb.sql.executor.spill.sizes import BATCH_BYTES, rows_bytes, value_bytes
 from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
@@ -27,6 +34,7 @@ from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import OUTER_PARAM, Const, Param
 from txndb.sql.plan.logical import ApplyKind, Limit
 from txndb.sql.plan.routine_call import RoutineCall
+from txndb.sql.routines.call_stack import CallStack
 from txndb.sql.routines.frame import Activation
 from txndb.sql.routines.subqueries import BuiltSubqueries
 from txndb.sql.types.core import INT8
@@ -36,22 +44,88 @@ Results = dict[Any, Datum]
 """The results of a function, by the `memo_key` of their arguments."""
 
 
-class SharedCalls:
-    """The calls that one expression makes for a batch of rows. `depth` tells them from the calls inside routines."""
+class _UnknownResultError(Exception):
+    """The dry run of a row has reached a call whose result is not known yet."""
 
-    def __init__(self, depth: int) -> None:
-        self.depth = depth
-        self.is_noting = True
-        self.arguments: dict[RoutineCall, dict[Any, Row]] = {}
+
+class SharedCalls:
+    """The calls that one expression makes for a batch of rows. `unshared` has the functions that cannot share."""
+
+    def __init__(
+        self,
+        call_stack: CallStack,
+        unshared: set[object],
+        call_for_all: Callable[[RoutineCall, dict[Any, Row]], Results],
+    ) -> None:
+        self.depth = len(call_stack.places)
+        """Tells these calls from those inside routines."""
+        self.is_noting = False
         self.results: dict[RoutineCall, Results] = {}
+        self._call_stack = call_stack
+        self._unshared = unshared
+        self._call_for_all = call_for_all
+        self._has_several = False
+        self._noted: set[tuple[RoutineCall, Any]] = set()
+        self._waiting: dict[RoutineCall, dict[Any, Row]] = {}
+        """The arguments that the latest dry run has been the first to note."""
         self._bytes = 0
 
-    def note(self, call: RoutineCall, values: Row) -> None:
-        known = self.arguments.setdefault(call, {})
-        key = memo_key(values, forms=True)
-        if key not in known and self._bytes < BATCH_BYTES:
-            known[key] = values
+    def prepare(
+        self, evaluate: Callable[[Sequence[Row]], object], rows: Sequence[Row], *, has_several: bool
+    ) -> None:
+        """Fill `results` with those of the calls that `evaluate` is going to make."""
+        self._has_several = has_several
+        parts: list[Sequence[Row]] = [[row] for row in rows] if has_several else [rows]
+        while parts:
+            parts = self._dry_run(evaluate, parts)
+            if not self._run_waiting():
+                return
+
+    def note(self, call: RoutineCall, key: Any, values: Row) -> None:
+        """Note a call whose result is unknown. End the row's dry run if another call might depend on that result."""
+        if (call, key) not in self._noted and self._bytes < BATCH_BYTES:
+            self._noted.add((call, key))
+            self._waiting.setdefault(call, {})[key] = values
             self._bytes += value_bytes(values)
+        if self._has_several:
+            raise _UnknownResultError
+
+    def _dry_run(
+        self, evaluate: Callable[[Sequence[Row]], object], parts: list[Sequence[Row]]
+    ) -> list[Sequence[Row]]:
+        """Evaluate each part of a batch, and return those that have stopped at a call."""
+        stopped = []
+
+        def evaluate_parts() -> None:
+            for part in parts:
+                yield_point()
+                try:
+                    evaluate(part)
+                except _UnknownResultError:
+                    stopped.append(part)
+
+        self.is_noting = True
+        with suppress(NeedsRealRunError):
+            self._call_stack.without_effects(evaluate_parts)
+        self.is_noting = False
+        return stopped
+
+    def _run_waiting(self) -> bool:
+        """Run the query of each function for its noted arguments. Return whether there are new results."""
+        waiting, self._waiting = self._waiting, {}
+        has_gained = False
+        for call, arguments in waiting.items():
+            if call in self._unshared or not (self._has_several or len(arguments) >= SHARED_CALLS_MIN):
+                continue
+            results: Results = {}
+            with suppress(NeedsRealRunError):
+                results = self._call_stack.as_dry_run(None, partial(self._call_for_all, call, arguments))
+            if results:
+                self.results.setdefault(call, {}).update(results)
+                has_gained = True
+            else:
+                self._unshared.add(call)
+        return has_gained
 
 
 def run_together(frame: Activation, arguments: dict[Any, Row]) -> Results:
