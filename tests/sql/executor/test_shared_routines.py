@@ -196,3 +196,13 @@ def test_error_of_a_write_ends_a_loop_that_would_otherwise_compute_forever():
             await session.execute(LOOP.format(9, "INSERT INTO t VALUES (i / 2); WHILE i = 4 LOOP END LOOP;"))
 
     run_async(run())
+
+
+def test_volatile_check_of_a_domain_runs_once_for_each_assignment():
+    with txndb.connect(":memory:", autocommit=True) as connection:
+        connection.execute("""
+            CREATE TABLE t (id int PRIMARY KEY);
+            CREATE SEQUENCE checks;
+            CREATE DOMAIN counted AS int CHECK (nextval('checks') > 0)""")
+        connection.execute(LOOP.format(5, "DECLARE n counted := i; BEGIN PERFORM FROM t; END;"))
+        assert connection.execute("SELECT currval('checks')").fetchall() == [(5,)]

@@ -58,16 +58,21 @@ class PlannedStatement:
 def _evaluator(plan: Plan) -> Evaluator | None:
     match plan.root:
         case ProjectRows(input=ConstantRows(exprs=((),)), exprs=(expr,)) | ConstantRows(exprs=((expr,),)):
-            calls = [part for part in walk(expr) if isinstance(part, Call)]
-            if plan.changes or any(isinstance(call.fn, InlineQuery) for call in calls):
+            subqueries = any(isinstance(e, Call) and isinstance(e.fn, InlineQuery) for e in walk(expr))
+            if plan.changes or subqueries:
                 return None
             evaluate: Evaluator = row_tuple(Codegen({}, len(plan.param_types)), (expr,))
-            # A routine's own statements end a dry run if they have to.
-            is_volatile = any(
-                call.volatility == "v" and not isinstance(call.fn, RoutineCall) for call in calls
-            )
-            return partial(_in_real_run, evaluate) if is_volatile or plan.needs_own_transaction else evaluate
+            needs_real_run = plan.needs_own_transaction or _calls_volatile_built_in(expr)
+            return partial(_in_real_run, evaluate) if needs_real_run else evaluate
     return None
+
+
+def _calls_volatile_built_in(expr: Expr) -> bool:
+    """A routine does not count, because its own statements end a dry run if they have to."""
+    return any(
+        isinstance(part, Call) and part.volatility == "v" and not isinstance(part.fn, RoutineCall)
+        for part in walk(expr)
+    )
 
 
 def _in_real_run(evaluate: Evaluator, row: Row, values: Sequence[Datum], env: EvalContext) -> Row:
@@ -147,5 +152,7 @@ def converter(st: BindContext, source: SqlType, target: DeclaredType) -> Convert
     else:
         value = Const(target.type, None)
     tested = ExprBinder(st, Scope(), no_rows).in_domain(value, target.domain_id)
-    make = row_tuple(Codegen({}, 1), (tested,))
+    make: Evaluator = row_tuple(Codegen({}, 1), (tested,))
+    if _calls_volatile_built_in(tested):
+        make = partial(_in_real_run, make)
     return lambda given, env: make((), (given,), env)[0]
