@@ -109,6 +109,7 @@ def test_statements_for_200_rows_need_few_requests(monkeypatch):
         ),
         (TREE, 8),
         ("SELECT amount_of(g) FROM generate_series(1, 200) g", 2),
+        ("SELECT sum(amount_of(g)) FILTER (WHERE g > 1) FROM generate_series(1, 200) g GROUP BY g % 2", 2),
         ("SELECT amount_of(amount_of(2) + g + amount_of(g)) FROM generate_series(1, 200) g", 4),
     ):
         requests.clear()

@@ -160,6 +160,7 @@ _CALLERS = (
     "SELECT g, coalesce(lookup(g), lookup(g - 20), lookup(2)) FROM generate_series(10, 40) g",
     "SELECT g, CASE WHEN g <> 9 THEN lookup(g) END FROM generate_series(0, 26) g",
     "SELECT g FROM generate_series(10, 40) g WHERE g % 4 = 0 OR lookup(g) > 2",
+    "SELECT g % 3, sum(lookup(g)) FILTER (WHERE g <> 9), count(*) FROM generate_series(0, 26) g GROUP BY 1",
     "SELECT id, (SELECT sum(lookup(g)) FROM generate_series(10 + id, 16) g) FROM kinds",
 )
 

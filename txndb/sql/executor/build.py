@@ -23,6 +23,7 @@ from txndb.sql.executor.codegen import (
     batch_project,
     batch_value,
     bounded_project,
+    has_lookups,
     has_structure,
     is_unbounded,
     may_widen,
@@ -378,14 +379,13 @@ class Builder:
         """Build the hash aggregation of the rows from `below`.
 
         If a group key or an argument may yield a very large value, a separate projection computes them first, because a
-        projection can limit the size of its row batches.
+        projection can limit the size of its row batches. It also lets the calls of a SQL function share their query.
         """
         inputs = [*node.keys, *(e for a in node.aggregates for e in a.children())]
         if self.effects.possible and not any(a.filter for a in node.aggregates):
             below = locking_ahead(below, self.gen(node.input), inputs)
-        if any(map(may_widen, inputs)) and not any(
-            a.filter and is_volatile(a.filter) for a in node.aggregates
-        ):
+        needs_projection = any(may_widen(expr) or has_lookups(expr) for expr in inputs)
+        if needs_projection and not any(a.filter and is_volatile(a.filter) for a in node.aggregates):
             exprs, projected = _over_projection(node)
             below = _projection(below, self.gen(node.input), exprs)
             node = projected

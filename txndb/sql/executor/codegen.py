@@ -640,6 +640,11 @@ class Codegen:
         return made
 
 
+def has_lookups(expr: Expr) -> bool:
+    """Whether the expression calls a function whose calls may share their query."""
+    return any(isinstance(e, Call) and isinstance(e.fn, RoutineCall) and e.fn.is_lookup for e in walk(expr))
+
+
 def _sharing_calls(
     function: Batch, rows: Sequence[Row], params: Sequence[Datum], env: EvalContext, *, has_several: bool
 ) -> Any:
