@@ -13,7 +13,7 @@ from txndb.cluster.housekeeping.garbage import GarbageCollector
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.quorum_recovery import QuorumRecovery
 from txndb.cluster.replicas.store import ingest_writer
-from txndb.encoding.keys import KEY_MAX, TABLES
+from txndb.encoding.keys import CLUSTER, KEY_MAX, TABLES
 from txndb.encoding.locations import IndexLocation
 from txndb.memory.budget import MemoryKind
 from txndb.ranges import api
@@ -23,9 +23,11 @@ from txndb.ranges.leaseholder.ingest_gate import pending_bytes_max
 from txndb.sim.machine.engine import CrashEngine
 from txndb.sim.machine.iosim import SimPool
 from txndb.sim.options import SHORT_LOGS
+from txndb.sim.watchers.placement import ClosedReads
 from txndb.sql.ddl.index_data import backfill
 from txndb.sql.ddl.index_data.garbage import count_garbage
 from txndb.storage import mvcc
+from txndb.txn.api import Lock
 
 INDEX = IndexLocation(9_000, 9_001)
 (SPAN,) = INDEX.spans
@@ -120,6 +122,35 @@ def test_every_replica_stores_a_load_as_files():
     assert stored(world.node(1)) == list(map(row, MANY))
     assert_everywhere(world, MANY)
     assert min(file_counts(world)) >= 4
+
+
+def test_simulator_takes_no_ingest_that_is_stored_late_for_a_write_below_the_closed_timestamp(
+    monkeypatch, no_garbage_collection
+):
+    world = PlaceWorld()
+    node, handle = world.node(1), Leaseholder.handle
+
+    def leave_prepared(self, request, who):
+        return self._redirect() if type(request) in (api.Resolve, api.Settle) else handle(self, request, who)
+
+    async def write_to_both_ranges():
+        txn = node.begin()
+        for key in (CLUSTER + b"anchor", row(0)[0]):
+            await txn.get([key], Lock.EXCLUSIVE)
+            txn.put(key, b"")
+        await txn.commit()
+
+    ingest(world, FEW)
+    replica = node.store.slots[TABLES_RANGE].replica
+    (queue,) = replica.state.pending_ingests.queues.values()
+    world.until(lambda: replica.state.closed_ts > queue.oldest_ts)
+    monkeypatch.setattr(Leaseholder, "handle", leave_prepared)
+    world.run(write_to_both_ranges())
+    world.wait(0.1)
+    watcher = ClosedReads()
+    assert replica.state.prepares and not stored(node) and not list(watcher.judge(replica))
+    finish(world)
+    assert stored(node) and not list(watcher.judge(replica))
 
 
 STATEMENTS = (

@@ -42,7 +42,8 @@ def judge_commit(raft: Raft, entries: Sequence[Entry]) -> Iterator[str]:
 class ClosedReads:
     """Checks that the result of a follower read at a replica's closed timestamp never changes (rule G15).
 
-    It samples the keys of prepared transactions, since those may still commit at or below the closed timestamp.
+    It samples the keys of prepared transactions, since those may still commit at or below the closed timestamp. It
+    leaves out the keys of pending ingests, which no reader can see yet, and whose old versions appear later (rule Z8).
     """
 
     def __init__(self) -> None:
@@ -59,7 +60,10 @@ class ClosedReads:
         self._answers = []
         if (state := replica.state) is not None:
             for prepared in state.prepares.values():
-                request = api.SnapshotGet(state.closed_ts, [prepared.first_key()])
+                key = prepared.first_key()
+                if state.pending_ingests.overlapping(key, key + b"\0"):
+                    continue
+                request = api.SnapshotGet(state.closed_ts, [key])
                 if (found := replica.read_closed(request)) is not None:
                     self._answers.append((request, found))
 
