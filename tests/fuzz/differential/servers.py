@@ -412,7 +412,7 @@ class Servers:
             return REWRITTEN_ROW
         if statement.reads_only and "value for domain" in expected.message and not _DOMAINS.search(text):
             return "PostgreSQL gives an array literal the domain of the column that it is compared with"
-        if text.startswith("UPDATE") and expected.error == "23503" and undo != "ROLLBACK":
+        if text.startswith(("UPDATE", "MERGE")) and expected.error == "23503" and undo != "ROLLBACK":
             self.postgres.query(undo)
             self.postgres.begin()
             return self._recheck_of_invalid_key(expected)
