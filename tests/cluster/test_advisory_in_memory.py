@@ -212,3 +212,12 @@ def transcript(seed, version):
 @pytest.mark.parametrize("seed", [1])
 def test_locks_in_memory_behave_as_stored_ones(seed):
     assert transcript(seed, BINARY_VERSION) == transcript(seed, Since.ADVISORY_LOCKS_IN_MEMORY - 1)
+
+
+def test_split_between_a_row_and_its_existence_key_hides_no_lock(world, requests):
+    holder = Client(world, 2, "BEGIN", LOCK)
+    world.run(world.node(1).split_queue.split(requests[0].keys[0]))
+    assert world.at(3, TRY) == [(False,)]
+    assert holder.send("COMMIT") == OK
+    tries = [world.start(world.connect(node).execute("SELECT pg_try_advisory_lock(1)")) for node in (1, 2, 3)]
+    assert sorted(world.finish(one).rows for one in tries) == [[(False,)], [(False,)], [(True,)]]

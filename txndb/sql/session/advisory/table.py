@@ -287,8 +287,7 @@ class AdvisoryLockTable:
             return entry.session != own_id and not (holder.shared and entry.shared)
 
         async def take(txn: Txn) -> Attempted:
-            free = await txn.get_free([key, existence_key_of(key)], Lock.EXCLUSIVE)
-            data = free[key] if free else (await txn.get([key], Lock.EXCLUSIVE))[0]
+            (data,) = await txn.get([key], Lock.EXCLUSIVE)
             row = LockRow() if data is None else _decode_lock(data)
             conflicting = list(filter(conflicts, (*row.holders, *row.queue)))
             expired = await self._expire_holders(txn, conflicting)
@@ -296,7 +295,7 @@ class AdvisoryLockTable:
             queue = tuple(entry for entry in row.queue if entry not in expired)
             is_behind_stored = any(map(conflicts, live_holders or queue[:1]))
             in_memory = Lock.NONE
-            if not free and not (live_holders and (is_behind_stored or holder.shared)):
+            if not (live_holders and (is_behind_stored or holder.shared)):
                 in_memory = await self._mode_in_memory(txn, key, live_holders)
             if in_memory is Lock.SHARED and holder.shared:
                 result = Attempted.TAKEN  # It passes the queue, as it would beside a stored holder.
