@@ -1,4 +1,4 @@
-"""Jobs go on while users' transactions hold locks on the tables of pg_cron (rule J17)."""
+"""Jobs go on while users' transactions hold locks on the tables of pg_cron (rule J24)."""
 
 import asyncio
 

@@ -37,5 +37,7 @@ class Since:
     """A transaction's advisory lock needs no row, because all nodes look for it in the lock table too."""
     WORD_TRIGRAMS: Final = 23
     """A new trigram index also has the terms for the edges of words, which all nodes maintain."""
+    STANDBY: Final = 23
+    """A schedule may run every few seconds, and a cluster may follow backups or be demoted."""
     CRON_BACKLOG: Final = 23
     """A run of pg_cron may start although cron.job_schedule cannot be written, because all nodes read the backlog."""

@@ -129,6 +129,13 @@ class History(msgspec.Struct, frozen=True):
     marked_ts: int = 0
 
 
+class HistoryName(msgspec.Struct, frozen=True):
+    """Names one cluster's life between forced recoveries and promotions (rule J18)."""
+
+    cluster: str
+    began_us: int
+
+
 class ChainSummary(msgspec.Struct, frozen=True):
     """Describes the backups that an incremental one builds on (`txndb.sql.backup.chains`)."""
 
@@ -170,6 +177,17 @@ class Manifest(msgspec.Struct, kw_only=True):
     history: History = History()
     earlier: ChainSummary | None = None
     """None in a full backup, and before release 0.23."""
+    is_last: bool = False
+    """Whether the cluster was demoted at `at`, so that its history has no later change (rule J23)."""
+
+    @property
+    def history_name(self) -> HistoryName:
+        return HistoryName(self.cluster, self.history.recovered_us)
+
+    @property
+    def has_whole_catalog(self) -> bool:
+        """Whether the backup holds all system rows as of `since`, and not only their changes."""
+        return True
 
     @property
     def wall_times_us(self) -> tuple[int, int]:

@@ -38,6 +38,7 @@ from txndb.sql.backup.memory import READ_BYTES, BackupMemory
 from txndb.sql.backup.parts import Backlog, Gap, Position, Ranges, divide
 from txndb.sql.backup.readers import Page, Readers
 from txndb.sql.catalog.descriptors import (
+    STANDBY_ID,
     DatabaseDesc,
     Descriptor,
     RoleDesc,
@@ -46,7 +47,7 @@ from txndb.sql.catalog.descriptors import (
     decode_descriptor,
     encode_descriptor,
 )
-from txndb.sql.catalog.store import BACKED_UP, is_descriptor_key
+from txndb.sql.catalog.store import BACKED_UP, NEXT_ID_KEY, descriptor_key, is_descriptor_key
 from txndb.storage.history import HistoryPage, Period
 from txndb.txn.api import KV
 
@@ -256,9 +257,11 @@ class BackupCopy:
         tables: list[TableDesc] = []
         large_objects: set[IndexLocation] = set()
         temporary: set[int] = set()
-        async for page in self._snapshot.history(*BACKED_UP, Period(self._backup.since, True)):
+        async for page in self._snapshot.history(NEXT_ID_KEY, BACKED_UP[1], Period(self._backup.since, True)):
             kept = []
             for key, at, value in decode_page(page):
+                if key == descriptor_key(STANDBY_ID):
+                    continue
                 found = decode_descriptor(value) if value and is_descriptor_key(key) else None
                 if isinstance(found, SchemaDesc) and found.name.startswith("pg_temp"):
                     temporary.add(found.id)  # a schema comes before the objects in it

@@ -38,6 +38,7 @@ from txndb.sql.catalog.descriptors import (
     RoleDesc,
     SchemaDesc,
     SearchDesc,
+    StandbyDesc,
     SubscriptionDesc,
     TableDesc,
     TablespaceDesc,
@@ -176,7 +177,7 @@ def _must_own(c: DdlContext, state: Descriptor) -> None:
         c.acl_checker.must_be_superuser(f'restore role "{state.name}"')
     elif isinstance(state, TablespaceDesc | SubscriptionDesc):
         c.acl_checker.must_be_superuser(f'restore {state.KIND.name} "{state.name}"')
-    elif not isinstance(state, ExtensionDesc):
+    elif not isinstance(state, ExtensionDesc | StandbyDesc):
         c.acl_checker.must_own(state)
 
 

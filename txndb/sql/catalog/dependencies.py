@@ -29,6 +29,7 @@ from txndb.sql.catalog.descriptors import (
     SearchConfigurationDesc,
     SearchDictionaryDesc,
     SequenceDesc,
+    StandbyDesc,
     SubscriptionDesc,
     TableDesc,
     TablespaceDesc,
@@ -274,6 +275,7 @@ def edges_of(found: Descriptor) -> Iterator[Edge]:
             | SchemaDesc()
             | RoleDesc()
             | CollationDesc()
+            | StandbyDesc()
             | SubscriptionDesc()
             | TablespaceDesc()
         ):
@@ -302,6 +304,8 @@ def referenced_roles(found: Descriptor) -> set[int]:
     settings."""
     if isinstance(found, RoleDesc):
         return {role_id for one in found.memberships for role_id in (one.role_id, one.grantor_id)}
+    if isinstance(found, StandbyDesc):
+        return set()
     roles = {found.owner_id}
     acls = [found.acl]
     if isinstance(found, TableDesc | ViewDesc):

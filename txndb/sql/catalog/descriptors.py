@@ -69,6 +69,7 @@ POSTGRES_DB_ID: Final = 101
 ROOT_ROLE_ID: Final = 10
 POSTGRES_ROLE_ID: Final = 102
 LARGE_OBJECTS_ID: Final = 105
+STANDBY_ID: Final = 106
 DATABASE_OWNER_ID: Final = 6171
 """The role `pg_database_owner`."""
 PUBLIC: Final = 0
@@ -1014,6 +1015,22 @@ class TablespaceDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table
         return Group(self.id, self.bucket_count)
 
 
+class StandbyDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="standby"):
+    """Marks the cluster as a standby, whose clients only read (rule J22).
+
+    It is a descriptor, so that catalog leases tell every node when it comes and goes. No backup copies it.
+    """
+
+    KIND: ClassVar[ObjectKind] = ObjectKind("standby", "")
+    id: int = STANDBY_ID
+    name: str = "standby"
+    is_demoted: bool = False
+    """Whether the cluster was a primary, and follows nothing (rule J23)."""
+    owner_id: int = ROOT_ROLE_ID
+    comment: str = ""
+    acl: Acl | None = None
+
+
 class Membership(msgspec.Struct, frozen=True, omit_defaults=True):
     """A membership in a role, stored in the member's descriptor. Several grantors may each have granted it."""
 
@@ -1260,7 +1277,7 @@ SchemaObject = (
     | PublicationDesc
     | SubscriptionDesc
 )
-Descriptor = SchemaObject | DatabaseDesc | SchemaDesc | RoleDesc | TablespaceDesc
+Descriptor = SchemaObject | DatabaseDesc | SchemaDesc | RoleDesc | TablespaceDesc | StandbyDesc
 
 _encoder = msgspec.msgpack.Encoder(enc_hook=encode_definition)
 _decoder: msgspec.msgpack.Decoder[Descriptor] = msgspec.msgpack.Decoder(

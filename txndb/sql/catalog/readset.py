@@ -26,6 +26,7 @@ from txndb.sql.catalog.descriptors import (
     SchemaDesc,
     SearchConfigurationDesc,
     SearchDictionaryDesc,
+    StandbyDesc,
     SubscriptionDesc,
     TableDesc,
     TablespaceDesc,
@@ -187,6 +188,8 @@ def lookup_keys(found: Descriptor) -> list[LookupKey]:
             return [found.id, named("role", found.name)]
         case TablespaceDesc():
             return [found.id, named("tablespace", found.name)]
+        case StandbyDesc():
+            return [found.id]
         case FunctionDesc():
             return [found.id, functions_named(found.database_id, found.schema_id, found.name)]
         case ExtensionDesc():
@@ -219,7 +222,7 @@ def list_key(found: Descriptor) -> str:
     """Return the look-up key for listing all objects of this one's group: a database's contents, or the cluster-wide
     objects.
     """
-    if isinstance(found, DatabaseDesc | SchemaDesc | RoleDesc | TablespaceDesc):
+    if isinstance(found, DatabaseDesc | SchemaDesc | RoleDesc | TablespaceDesc | StandbyDesc):
         return SHARED_OBJECTS
     return relations_of(found.database_id)
 
@@ -228,7 +231,7 @@ def dependency_keys(found: Descriptor) -> set[str]:
     """Return the look-up keys under which this object is listed as a dependent of other objects."""
     targets = {*referenced_ids(found), *referenced_roles(found), getattr(found, "database_id", 0)}
     keys = {dependents_of(target) for target in targets - {0, found.id, *EXTENSIONS_BY_ID}}
-    if not isinstance(found, DatabaseDesc | SchemaDesc | RoleDesc | TablespaceDesc):
+    if not isinstance(found, DatabaseDesc | SchemaDesc | RoleDesc | TablespaceDesc | StandbyDesc):
         keys |= {
             members_of(found.database_id, one)
             for one in (found.schema_id, *targets & EXTENSIONS_BY_ID.keys())

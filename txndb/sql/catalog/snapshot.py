@@ -22,6 +22,7 @@ from txndb.sql.catalog.descriptors import (
     BUILT_IN_ROLES,
     PG_CATALOG_OID,
     PUBLIC_SCHEMA_ID,
+    STANDBY_ID,
     CollationDesc,
     DatabaseDesc,
     Descriptor,
@@ -34,6 +35,7 @@ from txndb.sql.catalog.descriptors import (
     SchemaObject,
     SearchDesc,
     SequenceDesc,
+    StandbyDesc,
     SubscriptionDesc,
     TableDesc,
     TablespaceDesc,
@@ -322,6 +324,11 @@ class Catalog:
         if self.noted is not None:
             self.noted.add(key)
         return self._named.get(key, ())
+
+    @property
+    def standby(self) -> StandbyDesc | None:
+        """The mark of a standby, or None on a primary."""
+        return next(iter(self._find(STANDBY_ID)), None)
 
     def database(self, name: str) -> DatabaseDesc | None:
         """Return the database of that name."""

@@ -48,6 +48,8 @@ SYSTEM: Final = CATALOG
 """The prefix of the catalog's rows, and of `txndb.encoding.keys.STATISTICS`."""
 VERSION_KEY: Final = CATALOG_VERSION
 _CHANGES: Final = SYSTEM + b"\x01changes"
+STANDBY_KEY: Final = SYSTEM + b"\x01standby"
+"""The row with a standby's progress. Like the catalog, it can be written when the disks are full."""
 NEXT_ID_KEY: Final = SYSTEM + b"\x02next-id"
 ROWID_KEY: Final = SYSTEM + b"\x03rowid"
 _DESCRIPTOR: Final = SYSTEM + b"\x04"

@@ -7,7 +7,13 @@ from typing import Final
 from txndb.sql.ddl.dispatch import STATEMENTS
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.backups import BackupStatement
-from txndb.sql.parse.ast.cluster import AlterNode, ConfigureZone, SetClusterSetting
+from txndb.sql.parse.ast.cluster import (
+    AlterNode,
+    ConfigureZone,
+    DemoteCluster,
+    PromoteCluster,
+    SetClusterSetting,
+)
 from txndb.sql.parse.ast.jobs import ControlSchedule, CreateSchedule
 from txndb.sql.parse.ast.replication import AlterSubscription, CreateSubscription, DropSubscription
 from txndb.sql.parse.walk import nodes_in
@@ -26,6 +32,8 @@ _DEFINITIONS: Final = (
     ConfigureZone,
     SetClusterSetting,
     AlterNode,
+    PromoteCluster,
+    DemoteCluster,
     CreateSchedule,
     ControlSchedule,
 )

@@ -37,7 +37,7 @@ class CatchUp:
             return False
 
     async def write_backlog(self) -> None:
-        """Move the entries of the backlog to their tables, as far as locks allow (rule J17)."""
+        """Move the entries of the backlog to their tables, as far as locks allow (rule J24)."""
         snapshot = self._session.services.kv.snapshot()
         for job_id in await self._backlog.read_starts(snapshot):
             await self._step(partial(self._write_start, job_id))

@@ -7,7 +7,7 @@ Invariants:
    that adopts the record runs only this transaction.
 3. The command runs in a session that has logged in as the job's owner (rule J14).
 4. If a user's lock is in the way of either transaction, another takes its place, which writes the backlog instead of
-   the tables (rule J17). While a job has a backlog, its later runs join that, so that the history gets them in order.
+   the tables (rule J24). While a job has a backlog, its later runs join that, so that the history gets them in order.
 """
 
 from __future__ import annotations

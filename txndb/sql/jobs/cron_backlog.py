@@ -3,7 +3,7 @@
     BACKLOG + extension id + 1 + cron job id             a `DeferredStart`, for cron.job_schedule
     BACKLOG + extension id + 2 + cron job id + run id    a `DeferredRun`, for cron.job_run_details
 
-No statement can lock these keys. An entry is deleted by the transaction that writes it to its table (rule J17).
+No statement can lock these keys. An entry is deleted by the transaction that writes it to its table (rule J24).
 """
 
 from __future__ import annotations

@@ -6,6 +6,7 @@ from typing import Final
 
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.backups import BackupStatement
+from txndb.sql.parse.ast.cluster import DemoteCluster, PromoteCluster
 from txndb.sql.parse.ast.jobs import ControlJob, ControlSchedule, CreateSchedule
 from txndb.sql.parse.ast.kinds import ObjectKind
 
@@ -37,6 +38,8 @@ def runs_alone(node: ast.Statement) -> str:
             return f"REINDEX {node.kind}"
         case BackupStatement(verb="BACKUP" | "RESTORE"):
             return node.verb
+        case PromoteCluster() | DemoteCluster():
+            return "ALTER CLUSTER"
         case ControlJob():
             return f"{node.verb} JOB"
         case ControlSchedule():

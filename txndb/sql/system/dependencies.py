@@ -23,6 +23,7 @@ from txndb.sql.catalog.descriptors import (
     SchemaObject,
     SearchDesc,
     SequenceDesc,
+    StandbyDesc,
     TableDesc,
     TablespaceDesc,
     TypeDesc,
@@ -221,7 +222,7 @@ def pg_shdepend(view: View, role: RoleDesc) -> Iterator[Row]:
     if role.id == ROOT_ROLE_ID:
         return
     for owned in view.catalog.dependents(role.id):
-        if not isinstance(owned, RoleDesc):
+        if not isinstance(owned, RoleDesc | StandbyDesc):
             yield from _dependencies_on_role(owned, role.id)
 
 

@@ -33,6 +33,7 @@ from txndb.sql.catalog.descriptors import (
     AclItem,
     RoleDesc,
     SequenceDesc,
+    StandbyDesc,
     TableDesc,
     TablespaceDesc,
     ViewDesc,
@@ -137,7 +138,7 @@ def _find(context: CatalogContext, kind: str, given: Datum) -> Owned | str | Non
     found = catalog.type_by_oid(oid) if kind == "type" else catalog.by_id(oid)
     if (
         found is not None
-        and not isinstance(found, RoleDesc)
+        and not isinstance(found, RoleDesc | StandbyDesc)
         and (kind_of(found) == kind or {kind_of(found), kind} == {"table", "sequence"})
     ):
         return found

@@ -21,6 +21,7 @@ from txndb.sql.catalog.descriptors import (
     DatabaseDesc,
     RoleDesc,
     SchemaDesc,
+    StandbyDesc,
     TableDesc,
     TablespaceDesc,
 )
@@ -49,7 +50,8 @@ def _dependents(c: DdlContext, role_ids: set[int]) -> list[Owned]:
     others = [
         one
         for one in found.values()
-        if not isinstance(one, RoleDesc | DatabaseDesc | TablespaceDesc) and one.database_id == here
+        if not isinstance(one, RoleDesc | DatabaseDesc | TablespaceDesc | StandbyDesc)
+        and one.database_id == here
     ]
     return [
         *(one for one in found.values() if isinstance(one, DatabaseDesc | TablespaceDesc)),

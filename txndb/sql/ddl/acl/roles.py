@@ -24,6 +24,7 @@ from txndb.sql.catalog.descriptors import (
     ROOT_ROLE_ID,
     DatabaseDesc,
     RoleDesc,
+    StandbyDesc,
     TablespaceDesc,
     plain_role,
 )
@@ -215,6 +216,7 @@ async def _drop(c: DdlContext, role: RoleDesc, dropped_ids: set[int]) -> None:
     dependents = c.catalog.dependents(role.id)
     reasons = []
     for found in dependents:
+        assert not isinstance(found, StandbyDesc)
         if not isinstance(found, RoleDesc):
             home_id = c.info.database_id if isinstance(found, TablespaceDesc) else found.id
             database = c.catalog.descriptors[getattr(found, "database_id", home_id)]

@@ -9,7 +9,9 @@ from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.ast.cluster import (
     AlterNode,
     ConfigureZone,
+    DemoteCluster,
     NodeAction,
+    PromoteCluster,
     SetClusterSetting,
     ShowClusterSetting,
 )
@@ -59,3 +61,15 @@ def alter_node(ctx: ParseContext, pos: int, node: int, action: Token) -> AlterNo
     if action.value not in list(NodeAction):
         raise ctx.fail(action.start + 1)
     return AlterNode(node, NodeAction(action.value), pos=pos)
+
+
+def alter_cluster(
+    ctx: ParseContext, pos: int, action: Token, options: Options | None
+) -> PromoteCluster | DemoteCluster:
+    if action.value == "promote":
+        return PromoteCluster(tuple(options or ()), pos=pos)
+    if action.value != "demote":
+        raise ctx.fail(action.start + 1)
+    if options:
+        raise sql_error(SqlState.SYNTAX_ERROR, f'this statement has no option "{options[0][0]}"')
+    return DemoteCluster(pos=pos)

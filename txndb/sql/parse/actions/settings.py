@@ -116,5 +116,9 @@ def backup_option(ctx: ParseContext, pos: int, name: Token, value: str | None) -
     return name.value, value
 
 
+def integer_option(ctx: ParseContext, pos: int, name: Token, value: Token) -> tuple[str, str]:
+    return name.value, str(value.value)
+
+
 def unsupported_from_current(ctx: ParseContext, pos: int, *_: object) -> NoReturn:
     unsupported("SET … FROM CURRENT is", pos)

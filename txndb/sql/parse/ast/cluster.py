@@ -1,4 +1,4 @@
-"""Syntax tree nodes for statements on zones, cluster settings and nodes.
+"""Syntax tree nodes for statements on zones, cluster settings, nodes and the role of a cluster.
 
 Where a setting or a zone option has the value None, the statement resets it to its default.
 """
@@ -44,3 +44,11 @@ class NodeAction(StrEnum):
 class AlterNode(Statement, frozen=True, eq=False):
     node: int
     action: NodeAction
+
+
+class PromoteCluster(Statement, frozen=True, eq=False):
+    options: tuple[tuple[str, str | None], ...]
+
+
+class DemoteCluster(Statement, frozen=True, eq=False):
+    pass
