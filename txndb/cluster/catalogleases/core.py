@@ -34,6 +34,7 @@ from txndb.exceptions import InternalError, reasons
 from txndb.primitives.ids import NodeId, Timestamp, physical_us
 from txndb.resources.limits import CATALOG_LEASE_GIVE_UP_S
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogLoader, DirectLeases, Wait
+from txndb.sql.catalog.readset import ALL_WRITERS
 from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.catalog.store import load_catalog, read_version
 from txndb.sql.catalog.uses import Keys
@@ -63,10 +64,11 @@ class NodeLeases:
         """Return a transaction's share of the node's current lease, without waiting.
 
         Return None if there is no lease, the node is stopping, or less than a quarter of the lease's duration is left.
-        Also return None while time stands still after a step, because the lease would then never expire (T8).
+        Also return None while time stands still after a step, because the lease would then never expire (T8), and while
+        the cluster is being demoted or promoted (J23).
         """
         held = self._table.current
-        if held is None or self._acquirer.is_stopped:
+        if held is None or self._acquirer.is_stopped or ALL_WRITERS in held.ended:
             return None
         time = self._node.clock.time
         now_us = time.now_us()

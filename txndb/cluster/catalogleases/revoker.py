@@ -25,7 +25,7 @@ from txndb.exceptions import reasons
 from txndb.primitives.ids import NodeId, Timestamp, make_timestamp
 from txndb.resources.limits import DEADLOCK_TIMEOUT_US
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogLoader
-from txndb.sql.catalog.readset import LookupKey
+from txndb.sql.catalog.readset import ALL_WRITERS, LookupKey
 from txndb.sql.catalog.store import log_changes, raise_version
 from txndb.sql.catalog.uses import NO_KEYS, Keys, changed_keys, prepare_changed_keys
 from txndb.txn.api import ReadView
@@ -85,7 +85,8 @@ class Revoker:
         # While it holds the version row, a wait would stop all lease renewals (Y6). But a user for which it waits
         # may need a sequence's counter, in a separate transaction that no deadlock probe links to that user.
         await ddl.lock_writes(except_prefix=SEQUENCES)
-        if not lease.is_private:
+        # A demotion waits for no writer, however long that stays idle (J23).
+        if not lease.is_private and ALL_WRITERS not in lease.changes:
             await self.lock_metadata(ddl, lease.changes, lock_timeout_us, lease.changes)
             has_lock = not ddl.waits.has_given_up
         self.waiting.add(ddl.age)

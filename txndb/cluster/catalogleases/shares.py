@@ -9,7 +9,7 @@ from txndb.clock import Clock
 from txndb.exceptions import InternalError, reasons
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp, make_timestamp, physical_us
 from txndb.sql.catalog.leases import Age, CatalogLease
-from txndb.sql.catalog.readset import LookupKey, is_list
+from txndb.sql.catalog.readset import ALL_WRITERS, LookupKey, is_list
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.uses import Use, changed_keys, qualified
 
@@ -123,10 +123,12 @@ class UserLease(CatalogLease):
 
     def _held_keys(self) -> set[LookupKey]:
         noted = self.noted.union(*(noted for noted, _ in self.earlier))
+        implied = () if self.age is None else (ALL_WRITERS,)
         lookups = self.lookups
         if lookups is None:
-            return noted.union(*self.planned)
-        return lookups.kept_keys().union(lookups.noted_keys(noted), *map(lookups.running_keys, self.planned))
+            return noted.union(implied, *self.planned)
+        running = map(lookups.running_keys, self.planned)
+        return lookups.kept_keys().union(implied, lookups.noted_keys(noted), *running)
 
     def has_run_out(self, newest_read_ts: int = 0) -> bool:
         return max(self._latest_use.clock.latest(), newest_read_ts) > self.held.not_after - RENEWAL_MARGIN

@@ -167,6 +167,7 @@ class SqlNode:
 
     async def _load_catalog(self, view: ReadView, version: int, known: Catalog | None) -> Catalog:
         catalog = await self.upgrades.resolve(await load_catalog(view, version, known), known)
+        self.services.site_role.on_catalog(catalog)
         self.upgrades.on_catalog(catalog)
         self.collations.on_catalog(catalog)
         return catalog

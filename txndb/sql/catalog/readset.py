@@ -42,6 +42,9 @@ SUBSCRIPTIONS: Final = "*subscriptions"
 """The look-up key for listing the subscriptions of all databases."""
 SHARED_OBJECTS: Final = "*"
 """The look-up key for listing all databases, schemas, roles or tablespaces."""
+ALL_WRITERS: Final = "*writers"
+"""The look-up key for whether the cluster is a standby. It is in the read set of every read-write transaction. As with
+any list, DDL that changes it aborts those transactions, instead of waiting for them (rule J23)."""
 
 
 def relations_of(database_id: int) -> str:
@@ -189,7 +192,7 @@ def lookup_keys(found: Descriptor) -> list[LookupKey]:
         case TablespaceDesc():
             return [found.id, named("tablespace", found.name)]
         case StandbyDesc():
-            return [found.id]
+            return [found.id, ALL_WRITERS]
         case FunctionDesc():
             return [found.id, functions_named(found.database_id, found.schema_id, found.name)]
         case ExtensionDesc():

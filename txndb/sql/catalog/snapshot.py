@@ -135,6 +135,7 @@ class Catalog:
         "other_times",
         "reused",
         "stamp",
+        "standby",
         "version",
     )
 
@@ -167,6 +168,8 @@ class Catalog:
         self.newer_facts: FactsByTable = {}
         """What plans must not rely on, because they read a snapshot that is older than this catalog (rule S3)."""
         self.other_times: OtherTimes | None = None
+        self.standby: StandbyDesc | None = None
+        """The mark of a standby, or None on a primary. Every read-write transaction depends on it (`ALL_WRITERS`)."""
         self.descriptors: PersistentMap[int, Descriptor] = _NOTHING
         """The descriptors by id. Reading them here adds nothing to the read set."""
         self._named: PersistentMap[LookupKey, tuple[Descriptor, ...]] = _NOTHING
@@ -205,6 +208,8 @@ class Catalog:
         self.stamp = object()
         self.derived = {}
         self.highest_id = max((self.highest_id, *changes))
+        if STANDBY_ID in changes:
+            self.standby = cast(StandbyDesc | None, changes[STANDBY_ID])
         self.descriptors, self._edges = self.descriptors.updated(changes), self._edges.updated(edges)
         self._named = self._named.updated(
             {key: _merged(self._named.get(key, ()), entries) or None for key, entries in names.items()}
@@ -221,6 +226,7 @@ class Catalog:
         made.reused = self.reused
         made._recent = self._recent
         made.version = self.version
+        made.standby = self.standby
         made.stamp = self.stamp
         made.derived = self.derived
         made.memo = self.memo
@@ -324,11 +330,6 @@ class Catalog:
         if self.noted is not None:
             self.noted.add(key)
         return self._named.get(key, ())
-
-    @property
-    def standby(self) -> StandbyDesc | None:
-        """The mark of a standby, or None on a primary."""
-        return next(iter(self._find(STANDBY_ID)), None)
 
     def database(self, name: str) -> DatabaseDesc | None:
         """Return the database of that name."""

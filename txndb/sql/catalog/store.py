@@ -28,6 +28,7 @@ from txndb.sql.catalog.descriptors import (
     POSTGRES_ROLE_ID,
     PUBLIC_SCHEMA_ID,
     ROOT_ROLE_ID,
+    STANDBY_ID,
     DatabaseDesc,
     Descriptor,
     ExtensionDesc,
@@ -267,12 +268,23 @@ async def raise_version(txn: Txn) -> int:
     return version
 
 
+async def require_primary(txn: Txn, what: str) -> None:
+    """Raise 25006 on a standby. Otherwise lock the absent mark, so that `txn` commits before any demotion (rule J23).
+
+    This is for transactions that change what backups copy, but hold no catalog lease.
+    """
+    if await txn.get([descriptor_key(STANDBY_ID)]) != [None]:
+        raise sql_error(SqlState.READ_ONLY_SQL_TRANSACTION, f"cannot {what} on a standby")
+
+
 async def take_block(kv: KV, key: bytes, count: int, first: int, start_of: Callable[[int], int] = int) -> int:
     """Reserve `count` values of the counter at `key` (initially `first`) in a separate transaction. Return the first,
     which `start_of` computes from the counter.
     """
 
     async def add(txn: Txn) -> int:
+        if key in (NEXT_ID_KEY, ROWID_KEY):
+            await require_primary(txn, "allocate ids")
         (data,) = await txn.get([key], Lock.EXCLUSIVE)
         value = start_of(first if data is None else decode_counter(data))
         txn.put(key, encode_counter(value + count))

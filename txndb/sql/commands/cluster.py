@@ -96,16 +96,18 @@ async def _change_policy(
     """Have a change made when the statement's transaction commits. Return all of that transaction's changes."""
 
     async def add(block: Block) -> Sequence[PolicyChange]:
-        block.write_txn(what)
+        if not block.on_standby:  # Otherwise the commit stores the change in a transaction of its own.
+            block.write_txn(what)
         block.policy_changes += (change,)
         return block.policy_changes
 
-    return await (session.transactions.autocommit(add) if block is None else add(block))
+    return await (session.transactions.on_standby(add) if block is None else add(block))
 
 
 def _require_writable(session: Session, block: Block | None, what: str) -> None:
-    """Raise 25006 if the cluster command `what` is issued in a read-only transaction."""
-    if block.read_only if block is not None and block.explicit else session.context.reads_only:
+    """Raise 25006 if the cluster command `what` is issued in a read-only transaction. A standby allows it."""
+    is_explicit = block is not None and block.explicit
+    if block.is_declared_read_only if block and is_explicit else session.context.defaults_to_read_only:
         raise sql_error(
             SqlState.READ_ONLY_SQL_TRANSACTION, f"cannot execute {what} in a read-only transaction"
         )

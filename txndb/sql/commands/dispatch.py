@@ -10,7 +10,7 @@ from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
-from txndb.sql.commands import backup, cluster, explain, inspect, jobs, restore_history, schedules
+from txndb.sql.commands import backup, cluster, demote, explain, inspect, jobs, restore_history, schedules
 from txndb.sql.commands.calls import run_routine
 from txndb.sql.commands.constraints import set_constraints
 from txndb.sql.commands.copy import run as copy
@@ -44,7 +44,13 @@ from txndb.sql.commands.vacuum import vacuum
 from txndb.sql.ddl.dispatch import STATEMENTS
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.backups import BackupStatement, RestoreFromHistory
-from txndb.sql.parse.ast.cluster import AlterNode, ConfigureZone, SetClusterSetting, ShowClusterSetting
+from txndb.sql.parse.ast.cluster import (
+    AlterNode,
+    ConfigureZone,
+    DemoteCluster,
+    SetClusterSetting,
+    ShowClusterSetting,
+)
 from txndb.sql.parse.ast.jobs import ControlJob, ControlSchedule, CreateSchedule, ShowJobs, ShowSchedules
 from txndb.sql.parse.ast.replication import AlterSubscription, CreateSubscription, DropSubscription
 from txndb.sql.parse.ast.routines import CallProcedure, Do
@@ -212,6 +218,7 @@ _HANDLERS: dict[type, Handler] = {
     SetClusterSetting: cluster.set_cluster_setting,
     ShowClusterSetting: cluster.show_cluster_setting,
     AlterNode: cluster.alter_node,
+    DemoteCluster: demote.demote_cluster,
     CallProcedure: run_routine,
     Do: run_routine,
     ast.LockTables: lock_tables,

@@ -33,7 +33,8 @@ SHOW_JOBS_COLUMNS: Final = result_columns(JOB_COLUMNS)
 
 
 def require_writable(session: Session, what: str) -> None:
-    if session.context.reads_only:
+    """Raise 25006 if the session is read-only by its own choice. A standby's jobs and schedules are its own."""
+    if session.context.defaults_to_read_only:
         raise sql_error(
             SqlState.READ_ONLY_SQL_TRANSACTION, f"cannot execute {what} in a read-only transaction"
         )

@@ -123,6 +123,8 @@ async def show_setting(
             if one.is_listed
         ]
         return Result("SHOW", text_columns("name", "setting", "description"), rows)
+    if node.name in ("in_hot_standby", "transaction_read_only") and not (block and block.started):
+        await session.context.confirm_site_role()
     if node.name in DATABASE_VERSION_SETTINGS:
         async with session.context.using_newest_catalog(block):
             value = parameters.show(node.name)

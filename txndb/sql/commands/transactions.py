@@ -57,9 +57,9 @@ def _deferrable(transactions: Transactions) -> str | None:
 
 def _chain(transactions: Transactions, ended: Block, deferrable: str | None) -> None:
     """Begin the next transaction for AND CHAIN, with the same modes as the one that has just ended."""
-    age = transactions.take_age(ended.read_only)
+    age = transactions.take_age(ended.is_declared_read_only)
     transactions.current = transactions.new_block(
-        explicit=True, read_only=ended.read_only, age=age, isolation=ended.isolation
+        explicit=True, read_only=ended.is_declared_read_only, age=age, isolation=ended.isolation
     )
     if deferrable is not None:
         transactions.context.settings.set_for(_DEFERRABLE, deferrable, local=True)

@@ -111,7 +111,7 @@ async def _purge_dropped(
     with reading(services, block) as used:
         if not session.context.info.acl_checker(await used.catalog_use.tracking_catalog()).superuser:
             raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, "must be superuser to purge dropped data")
-    if session.context.reads_only:
+    if session.context.defaults_to_read_only:
         raise sql_error(
             SqlState.READ_ONLY_SQL_TRANSACTION,
             "cannot execute VACUUM (PURGE_DROPPED) in a read-only transaction",

@@ -101,8 +101,11 @@ class SessionContext:
         self.log_statement = "none"
         self.login_version = 0
         """The version of a catalog that has the session's database."""
+        self.defaults_to_read_only = False
+        """The value of `default_transaction_read_only`."""
+        self.on_standby = False
         self.reads_only = False
-        """Whether transactions are read-only by default."""
+        """Whether transactions are read-only by default, for either reason."""
         self.isolation = ""
         """The default isolation level."""
         self.reads_snapshots = False
@@ -166,6 +169,22 @@ class SessionContext:
         self.settings_version += 1
         self.identity.apply_settings()
 
+    def apply_site_role(self) -> None:
+        """Refresh the values that depend on whether the cluster is a standby."""
+        self.on_standby = self.services.site_role.is_standby
+        self.reads_only = self.defaults_to_read_only or self.on_standby
+        self.parameters["in_hot_standby"] = "on" if self.on_standby else "off"
+
+    @property
+    def may_be_promoted(self) -> bool:
+        """Whether the node takes the cluster for a standby, but has no lease that would have told it of a promotion."""
+        return self.on_standby and self.services.leases.cached(None) is None
+
+    async def confirm_site_role(self) -> None:
+        """Bring `on_standby` up to date, by taking a catalog lease."""
+        with reading(self.services, None) as block:
+            self.services.site_role.on_catalog(await block.catalog_use.current_catalog())
+
     def apply_settings(self) -> None:
         """Refresh the values that are derived from settings."""
         settings = self.settings
@@ -179,7 +198,8 @@ class SessionContext:
         self.timeouts = Timeouts(settings)
         logged_from_ms = int(settings.get("log_min_duration_statement"))
         self.logged_from_us = math.inf if logged_from_ms < 0 else 1000 * logged_from_ms
-        self.reads_only = settings.get("default_transaction_read_only") == "on"
+        self.defaults_to_read_only = settings.get("default_transaction_read_only") == "on"
+        self.apply_site_role()
         self.isolation = settings.get("default_transaction_isolation")
         self.reads_snapshots = self.isolation in WEAK_LEVELS or (
             self.isolation == REPEATABLE_READ and self.info.has_snapshot_isolation

@@ -17,7 +17,7 @@ from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import Timestamp
 from txndb.sql.parse import ast
-from txndb.sql.session.blocks.block import CHOSEN_TIME_ENDING, WEAK_LEVELS, Block
+from txndb.sql.session.blocks.block import CHOSEN_TIME_ENDING, WEAK_LEVELS, Block, read_write_on_standby
 from txndb.sql.session.blocks.present_privileges import chosen_time
 from txndb.sql.session.parameters import TRANSACTION_PARAMETERS
 from txndb.sql.session.planning.asof import as_of_timestamp
@@ -35,6 +35,8 @@ def open_current_block(
     transactions: Transactions, modes: ast.TransactionModes, params: Sequence[Datum] = ()
 ) -> Block:
     """Do all the work of BEGIN, except for loading the catalog of a past time."""
+    if modes.read_only is False and transactions.context.on_standby:
+        raise read_write_on_standby()
     block = transactions.current = _new_block(transactions, modes, params)
     _note_deferrable(transactions, modes.deferrable)
     return block
@@ -53,7 +55,7 @@ def _new_block(transactions: Transactions, modes: ast.TransactionModes, params: 
     context = transactions.context
     read_only = modes.read_only
     if read_only is None:
-        read_only = context.reads_only
+        read_only = context.defaults_to_read_only
     read_ts = None
     if modes.as_of is not None:
         read_ts = as_of_timestamp(context.services, context.env, modes.as_of, params)
@@ -78,20 +80,22 @@ async def set_modes(
 ) -> None:
     """Change the modes of the current transaction, `block`, where PostgreSQL allows it."""
     _note_deferrable(transactions, modes.deferrable)
+    if modes.read_only is False and (block.on_standby or transactions.context.on_standby):
+        raise read_write_on_standby()
     old_isolation = block.isolation
     if modes.isolation is not None:
         block.set_isolation(modes.isolation, transactions.context.info.has_snapshot_isolation)
     needs_new_view = (
         block.read_only and block.isolation != old_isolation
     )  # one snapshot, or one per statement
-    if modes.as_of is None and modes.read_only in (None, block.read_only) and not needs_new_view:
+    if modes.as_of is None and modes.read_only in (None, block.is_declared_read_only) and not needs_new_view:
         return
     if block.started or block.savepoints:
         if modes.as_of is not None:
             raise sql_error(SqlState.ACTIVE_SQL_TRANSACTION, "AS OF SYSTEM TIME must be set before any query")
         block.set_read_only(bool(modes.read_only))
         return
-    read_only = block.read_only if modes.read_only is None else modes.read_only
+    read_only = block.is_declared_read_only if modes.read_only is None else modes.read_only
     modes = msgspec.structs.replace(modes, isolation=block.isolation, read_only=read_only)
     await _replace_block(transactions, block, _new_block(transactions, modes, params))
 

@@ -36,7 +36,7 @@ class FunctionParameters:
         """Return a parameter's value as SHOW prints it."""
         context = self._context
         key = name.lower()
-        if key in ("server_version", "session_authorization", "is_superuser"):
+        if key in ("server_version", "session_authorization", "is_superuser", "in_hot_standby"):
             return context.parameters[key]
         if key in ("lc_collate", "lc_ctype"):
             return context.info.locale.get(key.replace("lc_", "dat")) or context.settings.show(name)
@@ -47,7 +47,8 @@ class FunctionParameters:
             return str(getattr(versions, key.removeprefix("txndb.")))
         if key == "transaction_read_only":
             block = self._transactions.current
-            return "on" if (context.reads_only if block is None else block.read_only) else "off"
+            is_read_only = context.reads_only if block is None else block.read_only or context.on_standby
+            return "on" if is_read_only else "off"
         if key == "transaction_isolation":
             block = self._transactions.current
             requested = block.isolation if block is not None else ""

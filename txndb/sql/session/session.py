@@ -406,6 +406,8 @@ class Session:
         else:
             self.context.label_locks(block, source.text)
         try:
+            if self.context.on_standby and block is None and self.context.may_be_promoted:
+                await self.context.confirm_site_role()
             if self.context.log_statement != "none":
                 await self.utilities.log(self, source)
             if block is not None and block.state.has_failed:
@@ -549,6 +551,8 @@ class Session:
                 source.offset = node.pos - 1
             is_transaction_control = isinstance(node, ast.Begin | ast.Commit | ast.Rollback)
             if self.transactions.current is None and not is_transaction_control:
+                if self.context.may_be_promoted:
+                    await self.guard.run(self.context.confirm_site_role())
                 self.transactions.open_implicit()
             work = self._run_script_statement(source, last=node is statements[-1])
             is_first = node is statements[0]
@@ -763,6 +767,8 @@ class Session:
             )
         node = self.planner.node(source)
         if not final and self.transactions.current is None and not opens_no_implicit_block(node):
+            if self.context.may_be_promoted:
+                await self.context.confirm_site_role()
             self.transactions.open_implicit()
         # Many rows of RETURNING may not fit into memory, which must be noticed before the statement commits.
         commits_many_rows = max_rows > 1 and portal.columns and self.transactions.current is None

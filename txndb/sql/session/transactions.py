@@ -50,6 +50,11 @@ UNNAMED: Final = ""
 """The name of the savepoints that the server opens internally. It is empty, so no client can refer to them."""
 
 
+async def _take_policy_changes(snapshot: Block, block: Block) -> None:
+    """Have `block` store the zones and cluster settings that a client's transaction on a standby has changed."""
+    block.policy_changes = snapshot.policy_changes
+
+
 class Transactions:
     """The transactions of one session. This class also undoes SET when a transaction does not commit."""
 
@@ -120,13 +125,22 @@ class Transactions:
         age: Age | None = None,
         at: Timestamp | None = None,
         isolation: str | None = None,
+        writes_on_standby: bool = False,
     ) -> Block:
-        """Create a transaction with the session's settings, without making it `current`."""
+        """Create a transaction with the session's settings, without making it `current`.
+
+        On a standby, it is one snapshot at every isolation level, so that it delays no step (rule J22).
+        """
         if self.context.locks.advisory_lease is not None:
             self.context.locks.check_lease()
         level = isolation or self.context.isolation
         # Under READ COMMITTED one snapshot would not do, even for a block that only reads.
         needs_snapshot_per_statement = explicit and read_only and at is None and level in WEAK_LEVELS
+        writes_refused = needs_snapshot_per_statement
+        if on_standby := self.context.on_standby and not writes_on_standby:
+            writes_refused = read_only
+            read_only = True
+            needs_snapshot_per_statement = False
         block = Block(
             self.context.services,
             explicit=explicit,
@@ -141,7 +155,9 @@ class Transactions:
             block.txn.allow_reclaim()
         block.catalog_use.session = self.context.info
         block.catalog_use.follows_privileges = explicit
-        block.writes_refused = needs_snapshot_per_statement
+        block.catalog_use.writes_on_standby = writes_on_standby
+        block.writes_refused = writes_refused
+        block.on_standby = on_standby
         block.set_isolation(level, self.context.info.has_snapshot_isolation)
         block.limit_waits(self.context.timeouts.lock_us, self.context.timeouts.deadlock_us)
         if not read_only:
@@ -171,7 +187,7 @@ class Transactions:
 
     def open_implicit(self, isolation: str | None = None) -> Block:
         """Open the transaction that a pipeline or a query string shares."""
-        read_only = self.context.reads_only
+        read_only = self.context.defaults_to_read_only
         block = self.current = self.new_block(
             read_only=read_only, age=self.take_age(read_only=read_only), isolation=isolation
         )
@@ -245,7 +261,9 @@ class Transactions:
                 refusal = refuse_unpublishing(block.txn, catalog_use.catalog, block.unpublished)
                 await self._run_or_roll_back(block, refusal)
             writes_policy = False
-            if catalog_use.own_ddl or block.policy_changes:
+            if block.on_standby and block.policy_changes:
+                await self._run_or_roll_back(block, self.on_standby(partial(_take_policy_changes, block)))
+            elif catalog_use.own_ddl or block.policy_changes:
                 writes_policy = await self._run_or_roll_back(block, write_policy(block))
             if catalog_use.own_ddl:
                 await self._run_or_roll_back(block, catalog_use.note_private_ddl(self.context.info.temporary))
@@ -433,8 +451,19 @@ class Transactions:
             partial(self.run_once, work=work), read_only=read_only, lock_wait_us=lock_wait_us
         )
 
+    def on_standby(self, work: Callable[[Block], Awaitable[T]], *, lock_wait_us: int = 0) -> Awaitable[T]:
+        """Like `autocommit`, but the transaction may write on a standby too. `work` must run no SQL of a user's."""
+        return self.retrying(
+            partial(self.run_once, work=work), lock_wait_us=lock_wait_us, writes_on_standby=True
+        )
+
     async def retrying(
-        self, attempt: Callable[[Block], Awaitable[T]], *, read_only: bool = False, lock_wait_us: int = 0
+        self,
+        attempt: Callable[[Block], Awaitable[T]],
+        *,
+        read_only: bool = False,
+        lock_wait_us: int = 0,
+        writes_on_standby: bool = False,
     ) -> T:
         """Call `attempt` with a new transaction, which it must commit or roll back, and call it again after each
         conflict.
@@ -452,7 +481,7 @@ class Transactions:
         failure_count = 0
         with StatementMark(self.context) as mark:
             for number in itertools.count(1):
-                block = self.new_block(read_only=read_only, age=age)
+                block = self.new_block(read_only=read_only, age=age, writes_on_standby=writes_on_standby)
                 block.catalog_use.must_be_newest = number > 1
                 if block.txn is not None:
                     age = block.txn.age

@@ -474,7 +474,7 @@ def _of_session() -> Rows:
     yield f("pg_jit_available", (), BOOL, _constant(False))
     yield f("pg_safe_snapshot_blocking_pids", (INT4,), array_of(INT4), _constant([]))
     yield f("pg_settings_get_flags", (TEXT,), TEXT_ARRAY, _setting_flags)
-    yield f("pg_is_in_recovery", (), BOOL, _constant(False), reads_catalog=False)
+    yield f("pg_is_in_recovery", (), BOOL, _is_in_recovery, reads_catalog=False, volatility="v")
     yield f("pg_my_temp_schema", (), OID, _my_temporary)
     yield f("pg_is_other_temp_schema", (OID,), BOOL, _other_temporary)
     for what in sorted(_COUNTED):
@@ -513,6 +513,10 @@ def _of_session() -> Rows:
         REGCOLLATION,
     ):
         yield f(f"to_{result.name}", (TEXT,), result, partial(_to_reg, result.name))
+
+
+def _is_in_recovery(context: CatalogContext) -> bool:
+    return _setting(context, "in_hot_standby", True) == "on"
 
 
 def _refuse_on_primary(context: CatalogContext) -> NoReturn:

@@ -26,9 +26,10 @@ from typing import Annotated, Any, Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
-from txndb.exceptions import FeatureNotSupportedError, best_effort
+from txndb.exceptions import FeatureNotSupportedError, SqlError, best_effort
+from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import SequenceDesc
-from txndb.sql.catalog.store import BLOCK_ATTEMPTS_MAX, ROWID_KEY, sequence_key, take_block
+from txndb.sql.catalog.store import BLOCK_ATTEMPTS_MAX, ROWID_KEY, require_primary, sequence_key, take_block
 from txndb.sql.executor.sequences.counter import BlockUse as BlockUse
 from txndb.sql.executor.sequences.counter import Counter as Counter
 from txndb.sql.executor.sequences.counter import as_used, turns_back
@@ -361,6 +362,7 @@ class SequenceCache:
         return await run(self._kv, work, attempts_max=BLOCK_ATTEMPTS_MAX, exhausted_message=exhausted_message)
 
     async def _store(self, txn: Txn, sequence: SequenceDesc, counter: Counter) -> None:
+        await require_primary(txn, f'change sequence "{sequence.name}"')
         txn.put(sequence_key(sequence.storage_id), counter.encode())
         await txn.commit()
 
@@ -449,14 +451,19 @@ class SequenceCache:
     async def return_blocks(self, sequences: Sequence[SequenceDesc]) -> None:
         """Give back this node's unused cached values, for those sequences that no other node holds a block of.
 
-        That restriction means that it never waits for another node.
+        That restriction means that it never waits for another node. A demoted cluster's counters stay as they are.
         """
         cached = [
             one for one in sequences if one.storage_id in self._blocks and self._blocks[one.storage_id].values
         ]
         for sequence, counter in zip(cached, await self.read(cached), strict=True):
             if counter.holders == (self.node(),):
-                await self.set(sequence)
+                try:
+                    await self.set(sequence)
+                except SqlError as error:
+                    if error.code != SqlState.READ_ONLY_SQL_TRANSACTION:
+                        raise
+                    return
 
     # --- questions between nodes
 

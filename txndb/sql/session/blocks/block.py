@@ -113,6 +113,7 @@ class Block:
         "isolation",
         "key_changes",
         "locks",
+        "on_standby",
         "open_objects",
         "pending_notifies",
         "policy_changes",
@@ -153,6 +154,10 @@ class Block:
         self.writes_refused = False
         """Whether READ ONLY was set after the transaction had started as read-write. Its earlier writes are still
         committed.
+        """
+        self.on_standby = False
+        """Whether it is a snapshot because the cluster was a standby when it began. `writes_refused` then tells whether
+        the client has asked for READ ONLY too.
         """
         self.counts: TransactionCounts | None = None
         """The counters of the session's database, until this transaction has been counted as ended."""
@@ -244,6 +249,11 @@ class Block:
         return self.txn is None or self.writes_refused
 
     @property
+    def is_declared_read_only(self) -> bool:
+        """Whether the transaction would be read-only on a primary too."""
+        return self.writes_refused if self.on_standby else self.read_only
+
+    @property
     def reads_past(self) -> bool:
         return self.state.reads_past
 
@@ -308,6 +318,8 @@ class Block:
         """Set READ ONLY or READ WRITE after a query or a savepoint. Raise 25001 where PostgreSQL refuses it."""
         if read_only:
             self.writes_refused = True  # PostgreSQL allows this at any time
+        elif self.on_standby:
+            raise read_write_on_standby()
         elif self.read_only and self.savepoints:
             raise sql_error(
                 SqlState.ACTIVE_SQL_TRANSACTION,
@@ -638,6 +650,11 @@ class Block:
         self.writes_refused = savepoint.writes_refused
         self.state.recover()
         return savepoint
+
+
+def read_write_on_standby() -> FeatureNotSupportedError:
+    """Return PostgreSQL's error for READ WRITE on a standby."""
+    return FeatureNotSupportedError("cannot set transaction read-write mode during recovery")
 
 
 @contextmanager

@@ -5,6 +5,8 @@ Invariants:
    may replace it if it changes nothing on which the transaction still relies (rules D9 and Y7).
 2. Once the transaction has yielded, it sees the catalog as of that snapshot (rule K10).
 3. A reference table that the transaction has locked or written is no longer read from the cache (rule N9).
+4. A read-write transaction has no lease on a standby's catalog, unless it `writes_on_standby` (rule J22). Its first
+   lease is checked, and it never moves to a version in which the cluster has another role.
 """
 
 from __future__ import annotations
@@ -99,6 +101,7 @@ class CatalogUse:
         "txn",
         "uncached_references",
         "uses_sequences",
+        "writes_on_standby",
         "written_references",
         "yield_after_us",
     )
@@ -127,6 +130,8 @@ class CatalogUse:
         catalog turned out to be outdated while a statement ran.
         """
         self.own_ddl = False
+        self.writes_on_standby = False
+        """Whether this is the server's own work, which only `Transactions.on_standby` begins."""
         self.written_references = self.uncached_references = NO_TABLES
         """The ids of the reference tables that the transaction has written to, and of those that it no longer reads
         from the cache (rule N9).
@@ -193,7 +198,8 @@ class CatalogUse:
                     if cached is not None
                     else await self._wait_for_lease(leases.acquire(age, self._view))
                 )
-            self._start_with(lease)
+            if not self._start_with(lease):
+                raise CatalogOutdatedError("the cluster has become a standby")
             if self.must_be_newest and not lease.is_newest():
                 await self.renew()
         elif self.lease is not None and self.lease.catalog is not self.base:
@@ -202,12 +208,17 @@ class CatalogUse:
         self.catalog.name_types()
         return self.catalog
 
-    def _start_with(self, lease: CatalogLease) -> None:
+    def _start_with(self, lease: CatalogLease) -> bool:
+        """Take the first lease and return True, unless the transaction should have begun as a snapshot."""
+        txn = self.txn
+        if lease.catalog.standby is not None and txn is not None and not self.writes_on_standby:
+            self._services.leases.release(lease, ANY_TIME_MIN)
+            self._services.site_role.on_catalog(lease.catalog)
+            return False
         self.lease = lease
         self.catalog = self.base = lease.catalog
-        txn = self.txn
         if txn is None:
-            return
+            return True
         if not txn.waits.no_wound:
             self.allow_yield()
         else:
@@ -215,6 +226,7 @@ class CatalogUse:
             lease.attempt = txn.attempt_id
             if self._state.read_mode is ReadMode.SNAPSHOT_PER_STATEMENT:
                 lease.lookups = StatementLookups()
+        return True
 
     def start_at_once(self) -> Catalog | None:
         """Take the first catalog lease if the node holds one, and return its catalog."""

@@ -80,6 +80,9 @@ class BackendStatus:
     def tenant(self) -> Tenant:
         return self._context.flow.tenant
 
+    def on_site_role(self) -> None:
+        self._context.apply_site_role()
+
     def update_tenant(self, catalog: Catalog) -> None:
         """Update the session's share and limits in admission control from a new version of the catalog."""
         assign_tenant(self._context, catalog)

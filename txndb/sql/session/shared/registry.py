@@ -67,6 +67,9 @@ class RegisteredSession(Holder, Protocol):
     def update_tenant(self, catalog: Catalog) -> None:
         """Update the session's share and limits in admission control from a new version of the catalog."""
 
+    def on_site_role(self) -> None:
+        """Note that the cluster has been demoted or promoted."""
+
     def state(self) -> SessionState:
         """Report the session's current activity."""
 
@@ -127,6 +130,10 @@ class Sessions:
     async def survey(self) -> ClusterActivity:
         """Collect the activity of the whole cluster."""
         return ClusterActivity(self.states()) if self.peers is None else await self.peers.survey()
+
+    def on_site_role(self) -> None:
+        for session in self.here:
+            session.on_site_role()
 
     def signal_here(self, process_id: int, *, terminate: bool) -> bool:
         """Signal a session on this node, and return whether it exists."""

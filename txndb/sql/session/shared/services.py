@@ -41,6 +41,7 @@ from txndb.sql.session.shared.cluster import ClusterControl, Purged, RangePlace,
 from txndb.sql.session.shared.configuration_files import ConfigurationFiles
 from txndb.sql.session.shared.disk_reserve import DiskReserve
 from txndb.sql.session.shared.registry import Sessions, session_functions
+from txndb.sql.session.shared.site_role import SiteRole
 from txndb.sql.session.shared.statement_stats import Statements
 from txndb.sql.statistics.service import StatisticsService
 from txndb.sql.statistics.sizes import RangeSize
@@ -209,6 +210,8 @@ class SqlServices:
         self._register_functions()
         self.sessions = Sessions()
         budget.holders = self.sessions.here
+        self.site_role = SiteRole()
+        self.site_role.listeners.append(self.sessions.on_site_role)
         self.lease_waiters: set[asyncio.Task[Any] | None] = set()
         """The tasks that wait for a catalog lease."""
         self.scheduler = Scheduler(monotonic_us)

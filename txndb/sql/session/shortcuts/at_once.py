@@ -188,6 +188,7 @@ class AtOnce:
                     type(node) is not ast.Begin
                     or node.modes.as_of is not None
                     or context.locks.advisory_lease
+                    or (context.on_standby and context.may_be_promoted)
                 ):
                     return None
                 modes.open_current_block(self._transactions, node.modes)

@@ -93,7 +93,7 @@ class Router:
 
     def _fits_set(self, source: Source, block: Block | None) -> bool:
         services = self._services
-        if 0 < self._context.timeouts.statement_s < SET_TIMEOUT_MIN_S:
+        if self._context.on_standby or 0 < self._context.timeouts.statement_s < SET_TIMEOUT_MIN_S:
             return False
         catalog = (
             block.catalog_use.catalog
