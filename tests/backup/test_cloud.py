@@ -22,9 +22,9 @@ from txndb.sql.backup.archive import (
     CredentialsError,
     Manifest,
     RefusedFileError,
-    name_prefix,
 )
 from txndb.sql.backup.encryption import Keyring
+from txndb.sql.backup.links import name_prefix
 from txndb.sql.backup.retention import delete_expired
 from txndb.sql.catalog.activity import CopyProgress
 from txndb.tools.localcluster import LocalCluster

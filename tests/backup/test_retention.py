@@ -20,10 +20,10 @@ from txndb.sql.backup.archive import (
     BackupWriter,
     Manifest,
     RefusedFileError,
-    name_prefix,
 )
 from txndb.sql.backup.chains import usable_chain
 from txndb.sql.backup.encryption import Keyring
+from txndb.sql.backup.links import name_prefix
 from txndb.sql.backup.retention import delete_expired
 from txndb.sql.catalog.activity import CopyProgress
 

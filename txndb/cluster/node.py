@@ -504,6 +504,10 @@ class Node:
         return (self._identity or self.identity).version
 
     @property
+    def promised_version(self) -> int:
+        return max(self.identity.promised_version, self.identity.version)
+
+    @property
     def contention(self) -> ContentionLog:
         """The node's record of recent lock waits and aborts."""
         return self.store.contention

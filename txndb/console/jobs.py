@@ -111,17 +111,18 @@ class JobsPage:
 def _schedule_row(health: ScheduleHealth, now_us: int) -> tuple[object, ...]:
     schedule = health.schedule
     age_us = health.age_us(now_us)
-    error = health.last_ended.error if health.last_ended else None
+    error = health.error
+    shown = health.state(now_us)
     return (
         schedule.label,
-        state(health.state.value, _SCHEDULE_COLORS[health.state]),
+        state(shown.value, _SCHEDULE_COLORS[shown]),
         tag("span", "never", class_="bad") if math.isinf(age_us) else f"{age(age_us)} ago",
         (
             tag("code", schedule.command),
             tag("div", f"{error.code}: {error.message}", class_="bad") if error else "",
         ),
         schedule.recurrence,
-        "–" if schedule.is_paused else utc(schedule.next_run_us),
+        "–" if health.is_paused else utc(schedule.shown_run_us(health.lasting)),
     )
 
 

@@ -536,6 +536,10 @@ class KV(Protocol):
     def version_in_use(self) -> int:
         """The cluster version, which all members understand."""
 
+    @property
+    def promised_version(self) -> int:
+        """The highest cluster version that any member may be using. Members take a new one into use one by one."""
+
     def range_id_of(self, key: bytes) -> int:
         """Return the id of the range that probably holds a key, or 0 if none is known."""
 

@@ -32,6 +32,29 @@ def clip(spans: Sequence[Span], start: bytes, end: bytes) -> list[Span]:
     return [(max(low, start), min(high, end)) for low, high in spans[first:last]]
 
 
+def _without_idle(spans: list[Span], since: Timestamp, window: Window) -> list[Span]:
+    remaining: list[Span] = []
+    position = KEY_MIN
+    for idle in sorted(window.idle_spans):
+        if idle.newest <= since:
+            remaining += clip(spans, position, idle.start)
+            position = max(position, idle.end)
+    return remaining + clip(spans, position, KEY_MAX)
+
+
+async def spans_to_read(
+    sender: Sender, wanted: Sequence[Span], since: Timestamp, window: Window
+) -> list[list[Span]]:
+    """Return the parts of the wanted spans that each range holds, unless the window shows that it was idle."""
+    by_range = []
+    spans = _without_idle(sorted(wanted), since, window)
+    while spans:
+        descriptor = await sender.route(spans[0][0], sender.deadline_us())
+        by_range.append(clip(spans, KEY_MIN, descriptor.end))
+        spans = clip(spans, descriptor.end, KEY_MAX)
+    return by_range
+
+
 class WindowReader:
     """Reads the changes above `since` and up to a window's end."""
 
@@ -45,25 +68,12 @@ class WindowReader:
         self._queue: deque[list[Span]] = deque()
 
     async def read(self, index_spans: Sequence[Span]) -> None:
-        spans = self._without_idle(sorted(index_spans))
-        while spans:
-            descriptor = await self._sender.route(spans[0][0], self._sender.deadline_us())
-            self._queue.append(clip(spans, KEY_MIN, descriptor.end))
-            spans = clip(spans, descriptor.end, KEY_MAX)
+        self._queue += await spans_to_read(self._sender, index_spans, self._since, self._window)
         task_count = min(len(self._queue), RANGES_AT_ONCE)
         if task_count == 1:
             await self._read_queue()
         else:
             await gather([for_same_tenant(self._read_queue) for _ in range(task_count)])
-
-    def _without_idle(self, spans: list[Span]) -> list[Span]:
-        remaining: list[Span] = []
-        position = KEY_MIN
-        for idle in sorted(self._window.idle_spans):
-            if idle.newest <= self._since:
-                remaining += clip(spans, position, idle.start)
-                position = max(position, idle.end)
-        return remaining + clip(spans, position, KEY_MAX)
 
     async def _read_queue(self) -> None:
         try:

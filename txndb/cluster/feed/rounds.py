@@ -14,7 +14,7 @@ import msgspec
 
 from txndb.cluster.feed.idle_ranges import IdleRanges
 from txndb.cluster.feed.quiet_streams import QuietStreams
-from txndb.cluster.feed.reading import WindowReader
+from txndb.cluster.feed.reading import WindowReader, spans_to_read
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.member_calls import Call
 from txndb.primitives.ids import Timestamp, physical_us
@@ -74,6 +74,10 @@ class ClusterFeed:
         receive: Callable[[list[Change]], None],
     ) -> None:
         await WindowReader(self._node.sender, since, window, receive).read(index_spans)
+
+    async def changed_spans(self, span: Span, since: Timestamp, window: Window) -> list[Span]:
+        by_range = await spans_to_read(self._node.sender, [span], since, window)
+        return [part for parts in by_range for part in parts]
 
     async def _run_round(self) -> Window:
         loop = asyncio.get_running_loop()

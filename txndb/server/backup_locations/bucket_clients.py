@@ -81,6 +81,8 @@ class StoreKind(NamedTuple):
     token_request: re.Pattern[str]
     """Matches obstore's error if it failed to obtain credentials, and so never sent the request to the store."""
     create_client: Callable[[ClientRequest], S3Store | GCSStore | AzureStore]
+    lists_from_offset: bool = True
+    """Whether a listing can begin at a name. Otherwise the library would list all objects in all directories."""
 
 
 def _invalid(name: str, problem: str, hint: str = "") -> SqlError:
@@ -286,5 +288,6 @@ STORE_KINDS: Final = (
             r"Generic MicrosoftAzure error: Error (performing|getting|reading federated) token"
         ),
         create_client=_create_azure_client,
+        lists_from_offset=False,
     ),
 )

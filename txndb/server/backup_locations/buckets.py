@@ -131,6 +131,12 @@ class BucketLocation:
         # A store may list the object that marks a directory among that directory's files.
         return [path.rpartition("/")[2] for path in paths if path != directory]
 
+    async def names_after(self, start: str) -> list[str]:
+        if not self._kind.lists_from_offset:
+            return [name for name in await self.names() if name > start]
+        objects = await self._request("list", "", lambda: self._client.list(offset=start).collect_async())
+        return [entry["path"] for entry in objects if "/" not in entry["path"]]
+
     async def read(self, name: str) -> bytes:
         async def download() -> bytes:
             return bytes(await (await self._client.get_async(name)).bytes_async())

@@ -35,6 +35,12 @@ class DirectoryLocation:
         path = self._path / directory
         return await self._call("list", directory, lambda: os.listdir(path) if path.exists() else [])
 
+    async def names_after(self, start: str) -> list[str]:
+        path = self._path
+        return await self._call(
+            "list", "", lambda: [name for name in os.listdir(path) if name > start] if path.exists() else []
+        )
+
     async def read(self, name: str) -> bytes:
         return await self._call("read", name, (self._path / name).read_bytes)
 

@@ -32,6 +32,11 @@ class Bucket:
         inside = await self.run_blocking(lambda: [name for name in self.files if name.startswith(prefix)])
         return sorted({name.removeprefix(prefix).partition("/")[0] for name in inside})
 
+    async def names_after(self, start: str) -> list[str]:
+        return await self.run_blocking(
+            lambda: sorted(name for name in self.files if name > start and "/" not in name)
+        )
+
     async def read(self, name: str) -> bytes:
         data = await self.run_blocking(lambda: self.files.get(name))
         if data is None:

@@ -12,6 +12,7 @@ from itertools import groupby
 from random import Random
 from typing import Any, Final
 
+from txndb.primitives.ids import Timestamp
 from txndb.sim.clients import SimConnection
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.process import NodeCore
@@ -139,9 +140,9 @@ def _delay_renewals(claim: Claim, delay_s: float) -> None:
     """Hold up the renewals of a claim while its run goes on, so that the node does not notice losing it."""
     update = claim.update
 
-    async def delayed(change: Callable[[Txn, JobRecord], Awaitable[None] | None]) -> None:
+    async def delayed(change: Callable[[Txn, JobRecord], Awaitable[None] | None]) -> Timestamp:
         await asyncio.sleep(delay_s)
-        await update(change)
+        return await update(change)
 
     claim.update = delayed  # type: ignore[method-assign]
 

@@ -1,4 +1,4 @@
-"""Reading and writing the files of backups, in formats 1 and 2.
+"""Reading and writing the files of backups, in formats 1 to 3.
 
     NAME/started        written first; a node may take over the backup's job only if it can read this file
     NAME/000000.data    pages of MVCC versions (`txndb.storage.history`), each tagged with its index
@@ -15,17 +15,18 @@ backup with an unreadable manifest needs. Releases before 0.22 leave it empty, a
 
 Format 2 adds the files of later runs, and encryption (`txndb.sql.backup.encryption`). An encrypted manifest is wrapped
 in an `Envelope`, and checksums are those of the encrypted bytes. A backup that needs neither feature has format 1.
+
+Format 3 is that of continuous schedules, whose backups are linked by time (`txndb.sql.backup.links`). Their increments
+hold only the changes of the catalog, have neither `started` nor `done`, and keep small data files inside the manifest.
 """
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
-import re
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Iterable, Sequence
 from contextlib import aclosing, suppress
-from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
@@ -37,11 +38,22 @@ from txndb.exceptions import SqlError, sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import Timestamp, physical_us
 from txndb.sql.backup.encryption import NONCE_BYTES, BackupKey, Derivation, Keyring, OtherClusterKeyError
+from txndb.sql.backup.links import (
+    NAME,
+    HistoryName,
+    Link,
+    bases_of,
+    is_increment_name,
+    links_among,
+    path_back,
+    reach,
+)
 from txndb.sql.catalog.activity import CopyProgress
 from txndb.storage.history import Version
 
 T = TypeVar("T")
-FORMAT: Final = 2
+FORMAT: Final = 3
+_ENCRYPTED_FORMAT: Final = 2
 MANIFEST: Final = ".manifest"
 DONE: Final = "/done"
 STARTED: Final = "/started"
@@ -51,7 +63,14 @@ FILES_AT_ONCE: Final = 3
 MANIFESTS_AT_ONCE: Final = 16
 DOWNLOADED_AHEAD_BYTES_MAX: Final = 16 * 1024 * 1024
 """Larger files are read one at a time, to save memory."""
-_NAME: Final = re.compile(r"\d{8}T\d{6}\.\d{6}Z-[0-9a-f]{8}")
+INLINE_BYTES_MAX = 512 * 1024
+"""A continuous schedule's increment keeps this much data, before compression, inside its manifest."""
+_PACKED_AT_ONCE_BYTES: Final = 32 * 1024
+"""Less data than this is packed or unpacked in less time than it takes to hand it to another thread."""
+LISTINGS_MAX: Final = 4
+"""A listing is not atomic, so it may miss both a merged increment and its parts. The increments of a time are merged
+three times, so a link that this many listings lack is really missing.
+"""
 
 CATALOG_INDEX: Final = IndexLocation(0, 0)
 """This pseudo-index marks the pages that hold descriptors, counters and the cluster's configuration."""
@@ -79,6 +98,9 @@ class Location(Protocol):
     async def names(self, directory: str = "") -> list[str]:
         """List the files and directories in a directory, or at the top level."""
 
+    async def names_after(self, start: str) -> list[str]:
+        """List the files at the top level whose names sort after `start`. It may list directories too."""
+
     async def read(self, name: str) -> bytes:
         """Read a whole file."""
 
@@ -105,6 +127,10 @@ class DataFile(msgspec.Struct, frozen=True, omit_defaults=True):
     """Which run of the backup job wrote the file. The number is part of the file's name, so that a stale run cannot
     overwrite a later run's files (rule J3).
     """
+    page_bytes: int = 0
+    """In a continuous schedule's increment, the size before compression."""
+    content: bytes = b""
+    """The file itself, if it is kept inside the manifest. It is then encrypted only as part of that."""
 
 
 class BackupTarget(msgspec.Struct, frozen=True):
@@ -129,13 +155,6 @@ class History(msgspec.Struct, frozen=True):
     marked_ts: int = 0
 
 
-class HistoryName(msgspec.Struct, frozen=True):
-    """Names one cluster's life between forced recoveries and promotions (rule J18)."""
-
-    cluster: str
-    began_us: int
-
-
 class ChainSummary(msgspec.Struct, frozen=True):
     """Describes the backups that an incremental one builds on (`txndb.sql.backup.chains`)."""
 
@@ -158,14 +177,16 @@ class Manifest(msgspec.Struct, kw_only=True):
     cluster: str
     name: str
     base: str
-    """The name of the backup that this incremental backup builds on."""
+    """The name of the backup that this incremental backup builds on. A continuous schedule leaves it empty."""
     target: BackupTarget
     since: int
     at: int
     whole: list[IndexLocation] = []
     """The indexes that are copied in full: their rows as of `since`, and all changes after that."""
     continued: list[IndexLocation] = []
-    """The indexes that the base backup already has, so that only their changes after `since` are copied."""
+    """The indexes that the base backup already has, so that only their changes after `since` are copied. A continuous
+    schedule lists only those that have changed.
+    """
     files: list[DataFile] = []
     encryption: Derivation | None = None
     schedule: int = 0
@@ -179,6 +200,23 @@ class Manifest(msgspec.Struct, kw_only=True):
     """None in a full backup, and before release 0.23."""
     is_last: bool = False
     """Whether the cluster was demoted at `at`, so that its history has no later change (rule J23)."""
+    is_continuous: bool = False
+    """Whether this is an increment or a full backup of a continuous schedule (rule J17)."""
+    is_first: bool = False
+    """Whether this is the increment with which a continuous schedule began, or began again after a gap."""
+
+    @property
+    def is_full(self) -> bool:
+        return self.since == self.at
+
+    @property
+    def link(self) -> Link:
+        return Link(self.at, self.since, self.history_name.tag, self.name)
+
+    @property
+    def page_bytes(self) -> int:
+        """The size of a continuous schedule's increment before compression."""
+        return sum(file.page_bytes for file in self.files)
 
     @property
     def history_name(self) -> HistoryName:
@@ -187,7 +225,7 @@ class Manifest(msgspec.Struct, kw_only=True):
     @property
     def has_whole_catalog(self) -> bool:
         """Whether the backup holds all system rows as of `since`, and not only their changes."""
-        return True
+        return self.is_full or not self.is_continuous
 
     @property
     def wall_times_us(self) -> tuple[int, int]:
@@ -217,18 +255,18 @@ class Manifest(msgspec.Struct, kw_only=True):
         return f"cluster {self.cluster}, schedule {self.schedule}\n".encode()
 
 
+class _Versioned(msgspec.Struct):
+    """What the manifests of all formats have in common."""
+
+    format: int
+
+
 class Envelope(msgspec.Struct):
     """The wrapper of an encrypted manifest. An unencrypted manifest also decodes as one, without a `ciphertext`."""
 
     format: int
     encryption: Derivation | None = None
     ciphertext: bytes = b""
-
-
-def name_prefix(at: int) -> str:
-    """Return the prefix of the name of a backup taken at time `at`."""
-    when = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=physical_us(Timestamp(at)))
-    return f"{when:%Y%m%dT%H%M%S.%f}Z"
 
 
 def _checksum(data: bytes) -> str:
@@ -284,10 +322,31 @@ def _unpack(name: str, data: bytes, checksum: str, key: BackupKey | None) -> Pag
     return _decode_file(isal_zlib.decompress(key.decrypt(name, data) if key else data))
 
 
+def no_base_error(name: str) -> BadFileError:
+    return BadFileError(
+        SqlState.UNDEFINED_FILE,
+        f'no complete full backup leads to backup "{name}"',
+        detail="The schedule's full backup has not finished, or a backup in between is missing.",
+    )
+
+
+async def _done() -> None:
+    """Stand for the upload of a file that is kept inside its manifest."""
+
+
 def discard(task: asyncio.Task[Any]) -> None:
     """Cancel a task whose result or error nobody needs any more."""
     if not task.cancel() and not task.cancelled():
         task.exception()
+
+
+def _periods_from(links: list[Link], starts: list[int]) -> list[tuple[int, int]]:
+    """Return the periods that the links cover without a gap from any of the sorted `starts`."""
+    periods: list[tuple[int, int]] = []
+    for start in starts:
+        if not periods or periods[-1][1] < start:
+            periods.append((start, reach(links, start)))
+    return periods
 
 
 class Archive:
@@ -305,8 +364,14 @@ class Archive:
         """
         self.emptied: list[str] = []
         """The directories without any file, which some stores keep after a backup has been deleted."""
+        self.leftovers: list[str] = []
+        """The directories of a continuous schedule's increments that have no manifest, or none yet."""
         self.faults: dict[str, SqlError] = {}
         """The backups that were skipped as missing, damaged or refused, by name, each with its error."""
+
+    def reopened(self) -> Archive:
+        """Return another archive at the same location, with its own listing, faults and progress."""
+        return Archive(self.location, CopyProgress(self.progress.phase), self.keyring)
 
     async def names(self, *, finds_all_lost: bool = True) -> list[str]:
         """List the completed backups, oldest first. Some may have lost their manifest since.
@@ -319,10 +384,12 @@ class Archive:
         self.listed = sorted(found)
         self.unfinished = []
         self.emptied = []
-        after = "" if finds_all_lost else max(filter(_NAME.fullmatch, found), default="")
-        for name in sorted(
-            name for name in top if name > after and name not in found and _NAME.fullmatch(name)
-        ):
+        after = "" if finds_all_lost else max(filter(NAME.fullmatch, found), default="")
+        directories = sorted(name for name in top if name not in found and NAME.fullmatch(name))
+        self.leftovers = list(filter(is_increment_name, directories))
+        for name in directories:
+            if name <= after or is_increment_name(name):
+                continue
             files = await self.location.names(name)
             if DONE.removeprefix("/") in files:
                 found.add(name)
@@ -354,11 +421,12 @@ class Archive:
             except BadFileError as error:
                 self.faults[name] = error
 
-    async def intact_at_once(self, names: Sequence[str], *, skips_other_keys: bool = False) -> list[Manifest]:
-        """Like `intact`, but download several manifests at a time. They are decoded in turn, so that each key is
-        derived once. `skips_other_keys` leaves out those that another cluster has encrypted.
+    async def manifests(
+        self, names: Sequence[str], *, skips_other_keys: bool = False
+    ) -> AsyncGenerator[tuple[str, Manifest | BadFileError], None]:
+        """Yield each name with its manifest or its error, while the next ones are downloaded. They are decoded in turn,
+        so that each key is derived once. `skips_other_keys` leaves out those that another cluster has encrypted.
         """
-        backups = []
         reads: deque[asyncio.Task[bytes]] = deque()
         try:
             for at, name in enumerate(names):
@@ -367,16 +435,81 @@ class Archive:
                         asyncio.create_task(self.read(ahead + MANIFEST), name="download of a manifest")
                     )
                 try:
-                    backups.append(await self._decode_manifest(name, await reads.popleft()))
+                    yield name, await self._decode_manifest(name, await reads.popleft())
                 except BadFileError as error:
-                    self.faults[name] = error
+                    yield name, error
                 except OtherClusterKeyError:
                     if not skips_other_keys:
                         raise
         finally:
             for read in reads:
                 discard(read)
+
+    async def intact_at_once(self, names: Sequence[str], *, skips_other_keys: bool = False) -> list[Manifest]:
+        """Like `intact`, but download several manifests at a time."""
+        backups = []
+        async for name, backup in self.manifests(names, skips_other_keys=skips_other_keys):
+            if isinstance(backup, BadFileError):
+                self.faults[name] = backup
+            else:
+                backups.append(backup)
         return backups
+
+    async def was_deleted(self, name: str, error: SqlError) -> bool:
+        """Return whether a file is missing because a merge or retention has deleted its increment since the listing."""
+        if error.code != SqlState.UNDEFINED_FILE or not is_increment_name(name):
+            return False
+        return name + MANIFEST not in await self.location.names_after(name)
+
+    async def survey(self) -> list[Manifest]:
+        """Return the readable backups, oldest first, and record in `faults` those that cannot be restored.
+
+        The increments that a continuous schedule has written before its first full backup restore nothing, and are
+        left out.
+        """
+        read: dict[str, Manifest] = {}
+        backups: list[Manifest] = []
+        for _ in range(LISTINGS_MAX):
+            self.faults.clear()
+            names = await self.require_names()
+            read |= {one.name: one for one in await self.intact_at_once([n for n in names if n not in read])}
+            backups = [read[name] for name in names if name in read]
+            leading = self._note_unreached(backups)
+            backups = [backup for backup in backups if backup.name not in leading]
+            if not any(map(is_increment_name, self.faults)):
+                break
+        await self._note_broken_chains(backups)
+        return backups
+
+    def _note_unreached(self, backups: list[Manifest], deleted: Collection[str] = ()) -> set[str]:
+        """Record in `faults` each increment of a continuous schedule to which no usable full backup leads. Return the
+        names of those that have never had one. `deleted` names increments that have been replaced since the listing.
+        """
+        first_names = {backup.name for backup in backups if backup.is_first}
+        by_history: dict[str, list[Link]] = {}
+        for link in links_among({*self.faults, *deleted, *(backup.name for backup in backups)}):
+            by_history.setdefault(link.tag, []).append(link)
+        leading: set[str] = set()
+        for links in by_history.values():
+            usable = [link for link in links if link.name not in self.faults]
+            restorable = _periods_from(usable, [link.at for link in usable if link.is_full])
+            begun = _periods_from(usable, [link.since for link in usable if link.name in first_names])
+            cause: SqlError | None = None
+            for link in links:
+                cause = self.faults.get(link.name, cause)
+                if any(start < link.at <= end or link.is_full for start, end in restorable):
+                    continue
+                if cause is None and any(start < link.at <= end for start, end in begun):
+                    leading.add(link.name)
+                elif link.name not in deleted:
+                    self.faults.setdefault(link.name, cause or no_base_error(link.name))
+        if (
+            backups
+            and backups[-1].name in leading
+            and not any(backup.is_full and backup.at == backups[-1].at for backup in backups)
+        ):
+            self.faults[backups[-1].name] = no_base_error(backups[-1].name)
+        return leading
 
     async def restorable_chain(self, last: Manifest) -> list[Manifest]:
         """Like `chain`, but if a manifest is unreadable, record those after it in `faults`, and return nothing."""
@@ -389,7 +522,7 @@ class Archive:
             return []
         return backups[::-1]
 
-    async def note_broken_chains(self, backups: Sequence[Manifest]) -> None:
+    async def _note_broken_chains(self, backups: Sequence[Manifest]) -> None:
         """Record in `faults` each incremental backup that depends on an unreadable manifest. `backups` must be sorted
         oldest first.
         """
@@ -413,7 +546,7 @@ class Archive:
 
     async def _decode_manifest(self, name: str, data: bytes) -> Manifest:
         text = _checked(name + MANIFEST, data)
-        if msgspec.json.decode(text)["format"] > FORMAT:
+        if msgspec.json.decode(text, type=_Versioned).format > FORMAT:
             raise sql_error(
                 SqlState.FEATURE_NOT_SUPPORTED, f'backup "{name}" was written by a later release of txndb'
             )
@@ -422,9 +555,29 @@ class Archive:
             text = key.decrypt(name + MANIFEST, envelope.ciphertext)
         return msgspec.json.decode(text, type=Manifest)
 
-    async def chain(self, last: Manifest) -> list[Manifest]:
-        """Return the full backup and its incremental backups up to `last`."""
-        return [backup async for backup in self._back_to_full(last)][::-1]
+    async def chain(self, last: Manifest, at: int | None = None) -> list[Manifest]:
+        """Return a full backup and the increments that lead from it to `at`, a time that `last` covers, or its end."""
+        if last.has_whole_catalog:
+            return [backup async for backup in self._back_to_full(last)][::-1]
+        read = {last.name: last}
+        errors: dict[str, BadFileError] = {}
+        end = last.at if at is None else at
+        fruitless_count = 0
+        while fruitless_count < LISTINGS_MAX:
+            await self.names(finds_all_lost=False)
+            links = links_among({last.name, *self.listed}.difference(errors), last.history_name)
+            if not (bases := bases_of(links, end)):
+                fruitless_count += 1
+                continue
+            names = [link.name for link in (bases[0], *path_back(links, bases[0].at, end))]
+            async for name, backup in self.manifests([name for name in names if name not in read]):
+                if isinstance(backup, BadFileError):
+                    errors[name] = backup
+                else:
+                    read[name] = backup
+            if all(name in read for name in names):
+                return [read[name] for name in names]
+        raise next((errors[name] for name in self.listed if name in errors), no_base_error(last.name))
 
     async def _back_to_full(self, backup: Manifest) -> AsyncIterator[Manifest]:
         yield backup
@@ -450,17 +603,20 @@ class Archive:
     ) -> AsyncGenerator[tuple[int, Pages], None]:
         """Yield the numbers and the pages of some data files in order, while the next ones are downloaded."""
         key = await self.key_for(backup.name, backup.encryption) if numbers else None
-        names = [backup.file_name(number, backup.files[number].run) for number in numbers]
+        stored = [(number, backup.files[number]) for number in numbers]
+        unread = deque(backup.file_name(number, file.run) for number, file in stored if not file.content)
         reads: deque[asyncio.Task[bytes]] = deque()
         try:
-            for at, number in enumerate(numbers):
-                file = backup.files[number]
+            for number, file in stored:
                 count = FILES_AT_ONCE if file.size <= DOWNLOADED_AHEAD_BYTES_MAX else 1
-                for name in names[at + len(reads) : at + count]:
-                    reads.append(asyncio.create_task(self.read(name), name="download of a backup file"))
-                pages = await self.location.run_blocking(
-                    partial(_unpack, names[at], await reads.popleft(), file.sha256, key)
-                )
+                while unread and len(reads) < count:
+                    download = self.read(unread.popleft())
+                    reads.append(asyncio.create_task(download, name="download of a backup file"))
+                data = file.content or await reads.popleft()
+                name = backup.file_name(number, file.run)
+                unpack = partial(_unpack, name, data, file.sha256, None if file.content else key)
+                is_small = 0 < file.page_bytes <= _PACKED_AT_ONCE_BYTES
+                pages = unpack() if is_small else await self.location.run_blocking(unpack)
                 self.progress.bytes_done += file.size
                 yield number, pages
         finally:
@@ -474,14 +630,18 @@ class Archive:
         whose files are only refused, as after they were archived, is no reason to fail.
         """
         self._begin_verification(backups)
+        deleted = set()
         for backup in backups:
             try:
                 await self._verify_backup(backup)
             except BadFileError as error:
-                if backup.name not in self.faults or not isinstance(error, RefusedFileError):
+                if await self.was_deleted(backup.name, error):
+                    deleted.add(backup.name)
+                elif backup.name not in self.faults or not isinstance(error, RefusedFileError):
                     self.faults[backup.name] = error
             if backup.base in self.faults:
                 self.faults.setdefault(backup.name, self.faults[backup.base])
+        self._note_unreached([backup for backup in backups if backup.name not in deleted], deleted)
         latest = max([*self.faults, *(backup.name for backup in backups)])
         for name, fault in self.faults.items():
             if name == latest or not isinstance(fault, RefusedFileError):
@@ -513,6 +673,9 @@ class BackupWriter:
         self._run = run
         self._random_bytes = random_bytes
         self._file_count = 0
+        self._inline_bytes = 0
+        self.has_stored_files = False
+        """Whether the upload of a data file has begun."""
         self._pages: Pages = []
         self.pending_bytes = 0
 
@@ -523,30 +686,40 @@ class BackupWriter:
     async def end_file(self) -> tuple[DataFile, asyncio.Task[None]]:
         """Pack the added pages, and begin to upload them. The caller adds the files to the manifest, in order."""
         pages = self._pages
+        page_bytes = 0 if self._backup.has_whole_catalog else self.pending_bytes
         self._pages = []
         self.pending_bytes = 0
         location = self._archive.location
         self._file_count = max(self._file_count, len(self._backup.files)) + 1
         name = self._backup.file_name(self._file_count - 1, self._run)
-        key = await self._archive.key_for(self._backup.name, self._backup.encryption)
-        nonce = self._random_bytes(NONCE_BYTES) if key else b""
-        data, checksum = await location.run_blocking(partial(_pack, name, pages, key, nonce))
-        file = DataFile(len(data), checksum, sorted({index for index, _ in pages}), self._run)
-        return file, asyncio.create_task(location.write(name, data), name="upload of a backup file")
+        is_inline = 0 < page_bytes <= INLINE_BYTES_MAX - self._inline_bytes
+        self._inline_bytes += page_bytes * is_inline
+        key = None if is_inline else await self._archive.key_for(self._backup.name, self._backup.encryption)
+        pack = partial(_pack, name, pages, key, self._random_bytes(NONCE_BYTES) if key else b"")
+        is_small = 0 < page_bytes <= _PACKED_AT_ONCE_BYTES
+        data, checksum = pack() if is_small else await location.run_blocking(pack)
+        indexes = sorted({index for index, _ in pages})
+        file = DataFile(len(data), checksum, indexes, self._run, page_bytes, data if is_inline else b"")
+        self.has_stored_files |= not is_inline
+        upload = _done() if is_inline else location.write(name, data)
+        return file, asyncio.create_task(upload, name="upload of a backup file")
 
     async def write_manifest(self) -> None:
         """Write the manifest, which makes the backup exist."""
         backup = self._backup
         location = self._archive.location
-        if backup.encryption or any(file.run > 1 for file in backup.files):
+        if backup.is_continuous:
             backup.format = FORMAT
+        elif backup.encryption or any(file.run > 1 for file in backup.files):
+            backup.format = _ENCRYPTED_FORMAT
         name = backup.name + MANIFEST
         text = msgspec.json.encode(backup)
         if (key := await self._archive.key_for(backup.name, backup.encryption)) is not None:
             encrypt = partial(key.encrypt, name, text, self._random_bytes(NONCE_BYTES))
             text = msgspec.json.encode(
-                Envelope(FORMAT, backup.encryption, await location.run_blocking(encrypt))
+                Envelope(backup.format, backup.encryption, await location.run_blocking(encrypt))
             )
         await location.write(name, _with_checksum(text))
-        with suppress(SqlError):  # the backup is complete without it
-            await location.write(backup.name + DONE, _with_checksum(backup.base.encode()))
+        if backup.has_whole_catalog:
+            with suppress(SqlError):  # the backup is complete without it
+                await location.write(backup.name + DONE, _with_checksum(backup.base.encode()))

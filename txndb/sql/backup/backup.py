@@ -11,8 +11,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Collection, Iterable
-from contextlib import closing
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
+from contextlib import closing, contextmanager
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -26,55 +26,21 @@ from txndb.sql.backup.archive import (
     CATALOG_INDEX,
     FILES_AT_ONCE,
     Archive,
-    BackupTarget,
     BackupWriter,
     DataFile,
     Manifest,
-    decode_page,
     discard,
 )
+from txndb.sql.backup.changes import CHANGES, ChangedRanges
 from txndb.sql.backup.configuration import configuration_pages
 from txndb.sql.backup.memory import READ_BYTES, BackupMemory
-from txndb.sql.backup.parts import Backlog, Gap, Position, Ranges, divide
+from txndb.sql.backup.parts import Backlog, Gap, Part, Position, Ranges, divide
 from txndb.sql.backup.readers import Page, Readers
-from txndb.sql.catalog.descriptors import (
-    STANDBY_ID,
-    DatabaseDesc,
-    Descriptor,
-    RoleDesc,
-    SchemaDesc,
-    TableDesc,
-    decode_descriptor,
-    encode_descriptor,
-)
-from txndb.sql.catalog.store import BACKED_UP, NEXT_ID_KEY, descriptor_key, is_descriptor_key
+from txndb.sql.backup.system_rows import KnownCatalog, SystemRows
 from txndb.storage.history import HistoryPage, Period
-from txndb.txn.api import KV
+from txndb.txn.api import KV, Span
 
 CHECKPOINT_FILES: Final = 256
-
-
-def is_described(target: BackupTarget, found: Descriptor) -> bool:
-    """Whether a backup includes this catalog descriptor. Even a backup of some tables includes the descriptors of their
-    whole database, because a table may depend on any of them.
-    """
-    database = found.id if isinstance(found, DatabaseDesc) else getattr(found, "database_id", 0)
-    return not target.databases or not database or database in target.databases
-
-
-def copied_tables(target: BackupTarget, descriptors: Iterable[Descriptor]) -> set[int]:
-    """Return the ids of the tables whose rows a backup copies: the tables in `target`, with their partitions and
-    children.
-
-    `descriptors` may hold several versions of a table. It is copied if it descends from a target table in any of them.
-    """
-    tables = [table for table in descriptors if isinstance(table, TableDesc)]
-    if not target.tables:
-        return {table.id for table in tables if is_described(target, table)}
-    copied = set(target.tables)
-    while children := {table.id for table in tables if not copied.isdisjoint(table.parent_ids)} - copied:
-        copied |= children
-    return copied
 
 
 class BackupCheckpoint(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -111,7 +77,7 @@ class BackupCopy:
         backup: Manifest,
         writer: BackupWriter,
         memory: BackupMemory,
-        save: Callable[[BackupCheckpoint, int], Awaitable[None]],
+        save: Callable[[BackupCheckpoint, int], Awaitable[None]] | None = None,
     ) -> None:
         self._snapshot = kv.snapshot(Timestamp(backup.at))
         self._archive = archive
@@ -121,13 +87,44 @@ class BackupCopy:
         self._save = save
         self._checkpoint_number = self._first_file = 0
         self._uploads: deque[_Upload] = deque()
+        self._changes = ChangedRanges({})
 
     async def run(
         self, known: Collection[IndexLocation], ranges: Ranges, saved: list[BackupCheckpoint]
     ) -> None:
         """Copy the data that the saved checkpoints do not cover. `known` lists the indexes in the base backup."""
-        try:
+        with self._discarding_uploads():
             await self._copy(known, ranges, saved)
+
+    async def run_increment(self, known: KnownCatalog, changed: Sequence[Span], ranges: Ranges) -> SystemRows:
+        """Copy an increment of a continuous schedule, and return its changes of the catalog.
+
+        `changed` has the part of each range that may have changed. These are read as a whole, so that the cost does not
+        depend on the number of indexes in them (rule J17).
+        """
+        backup = self._backup
+        rows = SystemRows(known)
+        self._changes = ChangedRanges(known.indexes)
+        with self._discarding_uploads():
+            self._memory.count_reads(READ_BYTES)
+            await self._copy_catalog(rows)
+            await self._copy_configuration()
+            self._memory.count_reads(-READ_BYTES)
+            await self._write_file()
+            backup.whole = [index for index in rows.indexes() if not self._changes.includes(index)]
+            parts = [
+                Part(Position(CHANGES, start), end, -number) for number, (start, end) in enumerate(changed)
+            ]
+            await self._copy_parts(
+                Backlog(parts + await divide(backup.whole, ranges), Position(), []), {CHANGES}
+            )
+        backup.continued = sorted(self._changes.changed_indexes)
+        return rows
+
+    @contextmanager
+    def _discarding_uploads(self) -> Iterator[None]:
+        try:
+            yield
         finally:
             for upload in self._uploads:
                 discard(upload.writing)
@@ -138,7 +135,9 @@ class BackupCopy:
         backup = self._backup
         last = await self._resume(saved) if saved else BackupCheckpoint([], Position())
         self._memory.count_reads(READ_BYTES)
-        indexes = await self._copy_catalog(is_copied_before=bool(saved))
+        rows = SystemRows(KnownCatalog(), backup.target, has_large_objects=backup.has_large_objects)
+        await self._copy_catalog(rows, is_copied_before=bool(saved))
+        indexes = rows.indexes()
         if not saved:
             await self._copy_configuration()
         self._memory.count_reads(-READ_BYTES)
@@ -149,9 +148,6 @@ class BackupCopy:
         backup.whole = [index for index in indexes if index not in known]
         backlog = Backlog(await divide(indexes, ranges), last.position, last.gaps)
         await self._copy_parts(backlog, known)
-        while self._uploads:
-            await self._finish_upload_with_checkpoint()
-        await self._write_file()
         await self._checkpoint(backlog.position, backlog.gaps())
 
     async def _resume(self, saved: list[BackupCheckpoint]) -> BackupCheckpoint:
@@ -183,13 +179,20 @@ class BackupCopy:
                     await self._begin_upload(backlog.position, backlog.gaps())
                 while self._uploads and (self._uploads[0].writing.done() or not self._has_room_for_file()):
                     await self._finish_upload_with_checkpoint()
+        while self._uploads:
+            await self._finish_upload_with_checkpoint()
+        await self._write_file()
 
     async def _read_page(self, known: Collection[IndexLocation], start: Position, end: bytes) -> HistoryPage:
         period = Period(self._backup.since, start.index not in known, start.first_at)
-        return await self._snapshot.history_page(start.key, end, period)
+        page = await self._snapshot.history_page(start.key, end, period)
+        return self._changes.skip_unknown(page, end) if start.index == CHANGES else page
 
     def _add_page(self, page: Page) -> None:
-        if page.versions:
+        if page.versions and page.reached.index == CHANGES:
+            for index, versions in self._changes.by_index(page.versions):
+                self._add(index, versions)
+        elif page.versions:
             self._add(page.reached.index, page.versions)
 
     def _add(self, index: IndexLocation, versions: bytes) -> None:
@@ -236,6 +239,8 @@ class BackupCopy:
 
         The same checkpoint row is overwritten until it lists `CHECKPOINT_FILES` files, and then a new one is begun.
         """
+        if self._save is None:
+            return
         files = self._backup.files[self._first_file :]
         await self._save(BackupCheckpoint(files, position, gaps), self._checkpoint_number)
         if len(files) >= CHECKPOINT_FILES:
@@ -244,45 +249,18 @@ class BackupCopy:
 
     async def _copy_configuration(self) -> None:
         key = await self._archive.key_for(self._backup.name, self._backup.encryption)
+        period = Period(self._backup.since, self._backup.has_whole_catalog)
         async for page in configuration_pages(
-            self._snapshot, self._backup.since, key, has_schedules=self._backup.has_configuration
+            self._snapshot, period, key, has_schedules=self._backup.has_configuration
         ):
             self._add(CATALOG_INDEX, page)
             if self._is_file_full():
                 await self._write_file()
 
-    async def _copy_catalog(self, *, is_copied_before: bool) -> list[IndexLocation]:
-        """Copy the whole catalog, and return the indexes that existed at any time that the backup covers."""
-        target = self._backup.target
-        tables: list[TableDesc] = []
-        large_objects: set[IndexLocation] = set()
-        temporary: set[int] = set()
-        async for page in self._snapshot.history(NEXT_ID_KEY, BACKED_UP[1], Period(self._backup.since, True)):
-            kept = []
-            for key, at, value in decode_page(page):
-                if key == descriptor_key(STANDBY_ID):
-                    continue
-                found = decode_descriptor(value) if value and is_descriptor_key(key) else None
-                if isinstance(found, SchemaDesc) and found.name.startswith("pg_temp"):
-                    temporary.add(found.id)  # a schema comes before the objects in it
-                if found and (
-                    getattr(found, "schema_id", found.id) in temporary or not is_described(target, found)
-                ):
-                    continue
-                if isinstance(found, TableDesc):
-                    tables.append(found)
-                if isinstance(found, DatabaseDesc) and self._backup.has_large_objects:
-                    large_objects.add(found.large_object_location)
-                if (
-                    isinstance(found, RoleDesc) and target.databases
-                ):  # only a cluster's backup restores logins
-                    value = encode_descriptor(msgspec.structs.replace(found, verifier=""))
-                kept.append((key, at, value))
-            if not is_copied_before:
-                self._add(CATALOG_INDEX, msgspec.msgpack.encode(kept))
+    async def _copy_catalog(self, rows: SystemRows, *, is_copied_before: bool = False) -> None:
+        period = Period(self._backup.since, self._backup.has_whole_catalog)
+        async for versions in rows.pages(self._snapshot, period):
+            if versions and not is_copied_before:
+                self._add(CATALOG_INDEX, msgspec.msgpack.encode(versions))
                 if self._is_file_full():
                     await self._write_file()
-        copied = copied_tables(target, tables)
-        return sorted(
-            {index for table in tables if table.id in copied for index in table.locations} | large_objects
-        )

@@ -46,10 +46,9 @@ class Configuration(NamedTuple):
 
 
 async def configuration_pages(
-    view: Snapshot, since: int, backup_key: BackupKey | None, *, has_schedules: bool
+    view: Snapshot, period: Period, backup_key: BackupKey | None, *, has_schedules: bool
 ) -> AsyncIterator[bytes]:
     """Yield the pages of versions that a backup stores."""
-    period = Period(since, whole=True)
     async for page in view.history(POLICY, POLICY + b"\0", period):
         yield page
     if not has_schedules:

@@ -21,6 +21,7 @@ from txndb.txn.api import KV, Lock, Txn
 from txndb.txn.run import run
 
 _RECOVERY_KEY: Final = CLUSTER + b"history\0recovery"
+MARK_BYTES: Final = 16
 _MARK_KEY: Final = CLUSTER + b"history\0mark"
 
 
@@ -29,7 +30,7 @@ def _time_in(row: bytes | None) -> int:
 
 
 async def record_recovery(txn: Txn, now_us: int) -> None:
-    """Begin a new history, because a range was recovered by force."""
+    """Begin a new history, after a forced recovery, a promotion, or a return to copies of the data directories."""
     (row,) = await txn.get([_RECOVERY_KEY], Lock.EXCLUSIVE)
     txn.put(_RECOVERY_KEY, max(now_us, _time_in(row) + 1).to_bytes(8, "big"))
 
@@ -45,7 +46,14 @@ async def _store_mark(kv: KV, mark: bytes) -> None:
         await run(kv, write)
 
 
-async def _recovered_us(kv: KV) -> int:
+async def mark_in(txn: Txn, mark: bytes) -> int:
+    """Store a mark in a transaction, and return the time of the latest forced recovery."""
+    (row,) = await txn.get([_RECOVERY_KEY])
+    txn.put(_MARK_KEY, mark)
+    return _time_in(row)
+
+
+async def read_recovered_us(kv: KV) -> int:
     (row,) = await kv.snapshot().get([_RECOVERY_KEY])
     return _time_in(row)
 
@@ -58,13 +66,23 @@ async def _mark_at(kv: KV, at: int) -> bytes:
 async def mark_history(kv: KV, at: Timestamp, mark: bytes) -> History:
     """Store a mark, and return the history of a backup that begins now and shows the state at `at`."""
     await _store_mark(kv, mark)
+    return await read_history(kv, at)
+
+
+async def read_history(kv: KV, at: Timestamp) -> History:
+    """Like `mark_history`, with the mark that is already stored."""
     marked_ts = max(at, kv.snapshot().fix())
-    return History(await _recovered_us(kv), await _mark_at(kv, marked_ts), marked_ts)
+    return History(await read_recovered_us(kv), await _mark_at(kv, marked_ts), marked_ts)
 
 
 async def was_recovered_since(kv: KV, backup: Manifest) -> bool:
     """Return whether a forced recovery has happened since a backup began."""
-    return await _recovered_us(kv) != backup.history.recovered_us
+    return await read_recovered_us(kv) != backup.history.recovered_us
+
+
+async def has_mark_of(kv: KV, backup: Manifest) -> bool:
+    """Return whether the cluster once held a backup's mark. Raise 72000 if that is too long ago to tell."""
+    return not backup.history.mark or await _mark_at(kv, backup.history.marked_ts) == backup.history.mark
 
 
 async def why_not_continued(kv: KV, base: Manifest) -> str:
@@ -72,6 +90,6 @@ async def why_not_continued(kv: KV, base: Manifest) -> str:
     if await was_recovered_since(kv, base):
         return "a forced recovery has happened since"
     with suppress(SnapshotTooOldError):  # The changes since then cannot be copied either.
-        if base.history.mark and await _mark_at(kv, base.history.marked_ts) != base.history.mark:
+        if not await has_mark_of(kv, base):
             return "the data directories were replaced by older copies, or a copy of them took that backup"
     return ""

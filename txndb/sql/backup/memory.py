@@ -19,6 +19,7 @@ FILE_COPIES: Final = 3
 """While a file is packed, memory holds its pages, their encoding, and the compressed or encrypted result."""
 FILE_DIVISOR: Final = 8
 """A file is ended at this part of the node's working memory, even if `backup_file_bytes` is larger."""
+SPARE_DIVISOR: Final = 4
 
 
 class BackupMemory:
@@ -30,7 +31,9 @@ class BackupMemory:
         budget = self._budget = reservation.budget
         self.file_bytes_max = min(budget.limits.backup_file_bytes, budget.working_bytes // FILE_DIVISOR)
         """The size at which a file is ended."""
-        self._read_bytes = self._file_bytes = self._upload_bytes = 0
+        self.spare_bytes = budget.working_bytes // SPARE_DIVISOR
+        """The most that a merge of increments may hold."""
+        self._read_bytes = self._file_bytes = self._upload_bytes = self._reserved_bytes = 0
 
     def has_room_for_read(self) -> bool:
         """Whether another read fits into a statement's share, beside a full file and the uploads.
@@ -59,4 +62,7 @@ class BackupMemory:
         self._reserve()
 
     def _reserve(self) -> None:
-        self._reservation.resize(self._read_bytes + FILE_COPIES * self._file_bytes + self._upload_bytes)
+        """Change this object's part of the reservation, which the tasks of a continuous backup share."""
+        total_bytes = self._read_bytes + FILE_COPIES * self._file_bytes + self._upload_bytes
+        self._reservation.resize(self._reservation.spillable_bytes + total_bytes - self._reserved_bytes)
+        self._reserved_bytes = total_bytes

@@ -66,6 +66,11 @@ def job_protected_timestamp_key(job_id: int) -> bytes:
     return HOLDS + b"job" + job_id.to_bytes(8, "big")
 
 
+def schedule_protected_timestamp_key(schedule_id: int) -> bytes:
+    """Return the key that protects the end of a continuous schedule's last increment."""
+    return HOLDS + b"schedule" + schedule_id.to_bytes(8, "big")
+
+
 async def read_protected_timestamps(kv: KV) -> list[ProtectedTimestamp]:
     """Read the protected timestamps of all backup locations and jobs."""
     return [

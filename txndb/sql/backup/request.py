@@ -8,8 +8,8 @@ from typing import NamedTuple
 from txndb.exceptions import sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.backup.archive import BackupTarget
-from txndb.sql.backup.backup import copied_tables
 from txndb.sql.backup.selection import Selection
+from txndb.sql.backup.system_rows import copied_tables
 from txndb.sql.backup.targets import TargetNames
 from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of

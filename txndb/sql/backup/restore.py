@@ -2,14 +2,17 @@
 
 Rows are written directly under new table and index ids, where they are invisible until one DDL transaction adds the
 descriptors. A full backup and its incremental backups are applied oldest first, so that a later backup's value of a key
-becomes the newer version.
+becomes the newer version. The small increments of a continuous schedule are combined in memory first, so that a key
+that many of them change is written once.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, suppress
+from itertools import islice
 from typing import Final
 
 import msgspec
@@ -18,11 +21,13 @@ from msgspec.structs import replace
 from txndb.encoding.locations import IndexLocation
 from txndb.exceptions import sql_error
 from txndb.exceptions.sqlstate import SqlState
-from txndb.sql.backup.archive import CATALOG_INDEX, Archive, Manifest, decode_page
+from txndb.sql.backup.archive import CATALOG_INDEX, Archive, BadFileError, Manifest, Pages, decode_page
 from txndb.sql.backup.changed_functions import follow_changed_functions
 from txndb.sql.backup.configuration import Configuration
+from txndb.sql.backup.coverage import GapError, increments_after
 from txndb.sql.backup.cron_jobs import deactivate_cron_jobs
 from txndb.sql.backup.existing_roles import update_existing_roles
+from txndb.sql.backup.links import is_increment_name
 from txndb.sql.backup.outer_keys import validate_outer_keys
 from txndb.sql.backup.selection import Selection
 from txndb.sql.backup.stored_ids import large_object_roles, renumber_columns, renumber_large_objects
@@ -47,11 +52,15 @@ from txndb.sql.ddl.relations.recursion.clones import follow_parents
 from txndb.sql.executor.sequences.counter import without_source
 from txndb.sql.executor.stored_keys import StoredKeys
 from txndb.sql.parse.ast.backups import BackupStatement
-from txndb.storage.history import Version
+from txndb.storage.history import PAIRS_MAX, Version
 
 PAGES_SENT: Final = 4
 OBJECTS_AT_ONCE: Final = 50
 """Other tasks get a turn after this many descriptors have been renumbered, which takes some milliseconds."""
+COMBINED_BYTES_MAX = 16 * 1024 * 1024
+"""The rows of small increments are combined until their keys and values have this size."""
+SMALL_INCREMENT_BYTES = 8 * 1024 * 1024
+_PAGE_BYTES: Final = 512 * 1024
 Writes = list[tuple[bytes, bytes | None]]
 
 
@@ -70,18 +79,24 @@ class _AsOf:
 
 
 class RestoreCheckpoint(msgspec.Struct, frozen=True):
-    """A restore's saved progress: the next file to read, as the number of a backup in the chain and of a file in it.
+    """A restore's saved progress: the next file to read in one backup of the chain.
 
     `last_key` is the last key restored. Older versions of it may continue in the next file, and must be skipped.
     """
 
     backup: int = 0
+    """The backup's place in the chain. It counts only in the checkpoints of release 0.22, which have no `name`."""
     file: int = 0
     last_key: bytes = b""
     sha256: str = ""
     """The checksum of the last file restored, which shows on resuming whether the backup has been replaced."""
     cluster_version: int = 0
     """Nothing reads this, but stored checkpoints have it."""
+    name: str = ""
+    through: int = 0
+    """The time up to which earlier backups were restored. If `name` has been merged into another increment, or is
+    empty, the restore goes on from here.
+    """
 
 
 def moved_indexes(selection: Selection, ids: Mapping[int, int]) -> dict[IndexLocation, IndexLocation]:
@@ -95,8 +110,8 @@ def moved_indexes(selection: Selection, ids: Mapping[int, int]) -> dict[IndexLoc
 
 def moved_key(old: IndexLocation, new: IndexLocation, key: bytes) -> bytes:
     """Return the key that an entry of the index `old` has in its copy, or nothing if the entry is not copied."""
-    # An unfinished index stores its progress, with the old ids, at the bare prefix. Its build restarts.
-    return b"" if key == old.prefixes[0] else new.absolute(old.relative(key))
+    # An unfinished index stores its progress, with its ids, at the bare prefix. Under new ids, its build restarts.
+    return b"" if key == old.prefixes[0] and old != new else new.absolute(old.relative(key))
 
 
 async def create_objects(
@@ -186,8 +201,9 @@ async def publish_objects(
 
 
 class Restore:
-    """A restore of the data as of timestamp `at` from `chain`: a full backup followed by its incremental backups, the
-    last of which covers `at`.
+    """A restore of the data as of timestamp `at` from `chain`: backups without a gap, the last of which covers `at`.
+
+    If an increment of a continuous schedule turns out to be missing or damaged, others that cover its time replace it.
     """
 
     def __init__(self, archive: Archive, chain: list[Manifest], at: int) -> None:
@@ -196,12 +212,72 @@ class Restore:
         self._at = at
         self.has_large_objects = chain[-1].has_large_objects
         self._system: dict[bytes, bytes] = {}
+        self._avoided: set[str] = set()
+
+    async def system_changes(self) -> tuple[dict[bytes, bytes | None], bool]:
+        """Return the last value or deletion of each system row in the chain as of `at`, and whether that is the whole
+        catalog, so that the other rows do not exist.
+        """
+        whole = [number for number, backup in enumerate(self._chain) if backup.has_whole_catalog]
+        rows: dict[bytes, bytes | None] = {}
+
+        async def read(backup: Manifest, _through: int) -> None:
+            if backup.has_whole_catalog:
+                rows.clear()
+            then = _AsOf(self._at)
+            async for _, page in self._archive.pages(backup, {CATALOG_INDEX}):
+                rows.update(then.of(decode_page(page)))
+                await asyncio.sleep(0)
+
+        chain = self._chain[max(whole, default=0) :]
+        visited = await self._visit(chain, chain[0].since, read)
+        return rows, any(backup.has_whole_catalog for backup in visited)
+
+    async def _visit(
+        self, chain: list[Manifest], through: int, visit: Callable[[Manifest, int], Awaitable[None]]
+    ) -> list[Manifest]:
+        """Call `visit` with each backup and the time that those before it have reached, and return the backups.
+
+        A visit that fails may have used some of its increment. That is harmless, because the increments that replace
+        it hold each of those keys too.
+        """
+        visited = []
+        waiting = deque(chain)
+        while waiting:
+            backup = waiting.popleft()
+            try:
+                await visit(backup, through)
+            except BadFileError as error:
+                if backup.has_whole_catalog:
+                    raise
+                self._avoided.add(backup.name)
+                waiting = deque(await self._increments_after(through, error))
+            else:
+                visited.append(backup)
+                through = backup.at
+        return visited
+
+    async def _increments_after(self, through: int, cause: BadFileError | None = None) -> list[Manifest]:
+        """Return increments that lead from `through` to `at`. They are those of the chain, if it has them."""
+        if through >= self._at:
+            return []
+        later = [backup for backup in self._chain if backup.at > through]
+        if later[0].since <= through and self._avoided.isdisjoint(backup.name for backup in later):
+            return later
+        later = []
+        history = self._chain[-1].history_name
+        with suppress(GapError):
+            async for backup in increments_after(self._archive, history, through, self._at, self._avoided):
+                later.append(backup)
+        if not later or later[-1].at < self._at:
+            message = "an incremental backup was deleted while it was being restored"
+            raise cause or BadFileError(SqlState.UNDEFINED_FILE, message)
+        return later
 
     async def read_catalog(self, old_formats: OldFormats) -> Catalog:
         """Read the backup's catalog as of `at`."""
-        then = _AsOf(self._at)
-        async for _, page in self._archive.pages(self._chain[-1], {CATALOG_INDEX}):
-            self._system |= {key: value for key, value in then.of(decode_page(page)) if value is not None}
+        rows, _ = await self.system_changes()
+        self._system = {key: value for key, value in rows.items() if value is not None}
         return await old_formats.resolve(
             Catalog(0, (decode_descriptor(v) for key, v in self._system.items() if is_descriptor_key(key))),
         )
@@ -229,20 +305,37 @@ class Restore:
             await take_block(c.kv, ROWID_KEY, behind, 1)
         return min_rowid
 
-    def _layers(self, indexes: Collection[IndexLocation]) -> list[tuple[Manifest, set[IndexLocation]]]:
-        """Return each backup of the chain, oldest first, with the indexes to read from it. An index is read from the
-        last backup that has a full copy of it, and from all later ones.
-        """
+    def _superseded(self, indexes: Collection[IndexLocation]) -> dict[str, set[IndexLocation]]:
+        """Return the indexes not to read from each backup of the chain, because a later one has a full copy of them."""
         wanted = set(indexes)
-        layers = []
+        superseded = {}
+        later: set[IndexLocation] = set()
         for backup in reversed(self._chain):
-            if not wanted <= {*backup.whole, *backup.continued}:
+            superseded[backup.name] = later
+            is_lacking = backup.has_whole_catalog and not wanted <= {*backup.whole, *backup.continued}
+            if not wanted.isdisjoint(backup.whole):
+                later = later | wanted.intersection(backup.whole)
+                wanted -= later
+            if is_lacking or (wanted and backup is self._chain[0]):
                 raise sql_error(
                     SqlState.IO_ERROR, f'backup "{backup.name}" lacks rows of a table that is to be restored'
                 )
-            layers.append((backup, wanted))
-            wanted = wanted - set(backup.whole)
-        return layers[::-1]
+        return superseded
+
+    async def _rest_of_chain(self, first: RestoreCheckpoint) -> list[Manifest]:
+        """Return the backups that are left after a checkpoint, beginning with its own if that still exists."""
+        if not (first.name or first.through):
+            return self._chain[first.backup :]
+        backup = next((backup for backup in self._chain if backup.name == first.name), None)
+        if backup is None and first.name:
+            try:
+                backup = await self._archive.manifest(first.name)
+            except BadFileError:
+                if not is_increment_name(first.name):
+                    raise
+        if backup is None:
+            return await self._increments_after(first.through)
+        return [backup, *await self._increments_after(backup.at)]
 
     async def copy(
         self,
@@ -251,36 +344,127 @@ class Restore:
         first: RestoreCheckpoint,
         save: Callable[[RestoreCheckpoint], Awaitable[None]],
     ) -> None:
-        """Copy the rows from the checkpoint `first` on, and save a checkpoint after each file."""
-        layers = self._layers(moved)
+        """Copy the rows from the checkpoint `first` on, and save a checkpoint after each file that is ingested."""
+        superseded = self._superseded(moved)
+        chain = await self._rest_of_chain(first)
+        if first.file and not first.name:
+            first = replace(first, name=chain[0].name)
+        places = {backup.name: place for place, backup in enumerate(self._chain)}
         progress = self._archive.progress
-        before = layers[first.backup][0].files[first.file - 1 : first.file]
-        if first.file and [file.sha256 for file in before] != [first.sha256]:
-            raise sql_error(SqlState.IO_ERROR, "the backup was replaced while it was being restored")
-        progress.bytes_done = progress.parts_done = 0
-        progress.parts_total = len(layers)
-        progress.bytes_total = sum(
-            f.size for b, wanted in layers for f in b.files if not wanted.isdisjoint(f.indexes)
-        )
-        for layer, (backup, wanted) in enumerate(layers):
-            then = _AsOf(self._at, first.last_key if layer == first.backup else b"")
-            numbers = [n for n, file in enumerate(backup.files) if not wanted.isdisjoint(file.indexes)]
-            done = [number for number in numbers if (layer, number) < (first.backup, first.file)]
+        combined = _CombinedRows(moved, ingest, save)
+
+        def needed_files(backup: Manifest) -> list[int]:
+            skipped = superseded.get(backup.name, ())
+            return [
+                number
+                for number, file in enumerate(backup.files)
+                if any(index in moved and index not in skipped for index in file.indexes)
+            ]
+
+        def size_of(backups: list[Manifest]) -> int:
+            return sum(backup.files[number].size for backup in backups for number in needed_files(backup))
+
+        async def copy_backup(backup: Manifest, through: int) -> None:
+            start = first if backup.name == first.name else RestoreCheckpoint()
+            if start.file and [file.sha256 for file in backup.files[start.file - 1 : start.file]] != [
+                start.sha256
+            ]:
+                raise sql_error(SqlState.IO_ERROR, "the backup was replaced while it was being restored")
+            is_small = not backup.has_whole_catalog and backup.page_bytes <= SMALL_INCREMENT_BYTES
+            if not is_small:
+                await combined.flush()
+            skipped = superseded.get(backup.name, ())
+            then = _AsOf(self._at, start.last_key)
+            numbers = needed_files(backup)
+            done = [number for number in numbers if number < start.file]
             progress.bytes_done += sum(backup.files[number].size for number in done)
             async with aclosing(self._archive.files(backup, numbers[len(done) :])) as files:
                 async for number, all_pages in files:
-                    pages = [pair for pair in all_pages if pair[0] in wanted]
+                    pages = [pair for pair in all_pages if pair[0] in moved and pair[0] not in skipped]
+                    if is_small:
+                        await combined.add(then, pages)
+                        continue
                     for at in range(0, len(pages), PAGES_SENT):
                         group = pages[at : at + PAGES_SENT]
-                        await ingest([_moved_rows(then, page, index, moved[index]) for index, page in group])
+                        await ingest(
+                            [_moved_rows(then.of(decode_page(page)), old, moved[old]) for old, page in group]
+                        )
+                    place = places.get(backup.name, 0)
+                    sha256 = backup.files[number].sha256
                     await save(
-                        RestoreCheckpoint(layer, number + 1, then.last_key, backup.files[number].sha256)
+                        RestoreCheckpoint(place, number + 1, then.last_key, sha256, 0, backup.name, through)
                     )
+            await combined.reach(backup.at)
             progress.parts_done += 1
 
+        progress.parts_total = max(len(self._chain), len(chain))
+        progress.parts_done = progress.parts_total - len(chain)
+        progress.bytes_total = max(size_of(self._chain), size_of(chain))
+        progress.bytes_done = progress.bytes_total - size_of(chain)
+        if chain:
+            await self._visit(chain, first.through or chain[0].since, copy_backup)
+        await combined.flush()
 
-def _moved_rows(then: _AsOf, page: bytes, old: IndexLocation, new: IndexLocation) -> Writes:
-    rows = then.of(decode_page(page))
+
+class _CombinedRows:
+    """The last values that some consecutive small increments give their keys, on their way to the cluster."""
+
+    def __init__(
+        self,
+        moved: Mapping[IndexLocation, IndexLocation],
+        ingest: Callable[[list[Writes]], Awaitable[object]],
+        save: Callable[[RestoreCheckpoint], Awaitable[None]],
+    ) -> None:
+        self._moved = moved
+        self._ingest = ingest
+        self._save = save
+        self._rows: dict[IndexLocation, dict[bytes, bytes | None]] = {}
+        self._size_bytes = 0
+        self._through = 0
+
+    async def add(self, then: _AsOf, pages: Pages) -> None:
+        for index, page in pages:
+            rows = self._rows.setdefault(index, {})
+            versions = decode_page(page)
+            count = len(rows)
+            rows.update(then.of(versions))
+            self._size_bytes += (len(rows) - count) * len(page) // max(1, len(versions))
+            await asyncio.sleep(0)
+
+    async def reach(self, through: int) -> None:
+        """Note that all backups up to a time have been added or ingested."""
+        self._through = through
+        if self._size_bytes >= COMBINED_BYTES_MAX:
+            await self.flush()
+
+    async def flush(self) -> None:
+        if not self._rows:
+            return
+        pages = self._pages()
+        while group := list(islice(pages, PAGES_SENT)):
+            await self._ingest(group)
+        self._rows = {}
+        self._size_bytes = 0
+        await self._save(RestoreCheckpoint(through=self._through))
+
+    def _pages(self) -> Iterator[Writes]:
+        page: Writes = []
+        size_bytes = 0
+        for old, rows in sorted(self._rows.items()):
+            new = self._moved[old]
+            for key in sorted(rows):
+                if new_key := moved_key(old, new, key):
+                    page.append((new_key, value := rows[key]))
+                    size_bytes += len(key) + len(value or b"")
+                if len(page) >= PAIRS_MAX or size_bytes >= _PAGE_BYTES:
+                    yield page
+                    page = []
+                    size_bytes = 0
+        if page:
+            yield page
+
+
+def _moved_rows(rows: Iterable[tuple[bytes, bytes | None]], old: IndexLocation, new: IndexLocation) -> Writes:
     return [(new_key, value) for key, value in rows if (new_key := moved_key(old, new, key))]
 
 

@@ -25,14 +25,14 @@ from txndb.sql.backup.archive import (
     Archive,
     BadFileError,
     Manifest,
-    name_prefix,
 )
 from txndb.sql.backup.chains import listed_links
+from txndb.sql.backup.links import is_increment_name, name_prefix
 
 _OWN_FILE: Final = re.compile(r"\d{6,}(-\d+)?\.data|\w+\.partial")
 
 
-def _is_of_schedule(backup: Manifest, newest: Manifest) -> bool:
+def is_of_schedule(backup: Manifest, newest: Manifest) -> bool:
     return (backup.cluster, backup.schedule) == (newest.cluster, newest.schedule)
 
 
@@ -52,7 +52,7 @@ def expired_backups(
     If that is None for unknown, all earlier backups remain.
     """
     by_name = {one.name: one for one in backups}
-    own = {one.name: one.at for one in backups if _is_of_schedule(one, newest)}
+    own = {one.name: one.at for one in backups if is_of_schedule(one, newest)}
     oldest_kept = max((at for at in own.values() if at <= min(cutoff, newest.at)), default=0)
     needed = [name for name in by_name if own.get(name, oldest_kept) >= oldest_kept]
     needed += in_use
@@ -93,7 +93,7 @@ class _Survey:
     def _chain_that_is_kept(self) -> set[str]:
         """Return the chain of the manifest that was read last, if that is the schedule's last before the cutoff."""
         for last in self._backups[-1:]:
-            if _is_of_schedule(last, self._newest) and last.at <= self._cutoff:
+            if is_of_schedule(last, self._newest) and last.at <= self._cutoff:
                 return set(listed_links(self._archive, last) or ())
         return set()
 
@@ -128,20 +128,38 @@ async def delete_expired(
         # work.
         for backup in await survey.find_expired([*in_use, *await fence()]):
             await fence()
-            await _delete_files(archive, backup.name)
+            await delete_files(archive, backup.name)
             await archive.location.delete(backup.name + MANIFEST)
-    for name in archive.unfinished:
+    await delete_failed(archive, newest, cutoff, archive.unfinished, fence)
+
+
+async def delete_failed(
+    archive: Archive,
+    newest: Manifest,
+    cutoff: int,
+    unfinished: Sequence[str],
+    fence: Callable[[], Awaitable[object]],
+) -> None:
+    """Delete the files of those `unfinished` backups before `cutoff` that the schedule of `newest` has begun."""
+    for name in unfinished:
         with suppress(BadFileError):
             if name < name_prefix(cutoff) and await archive.read(name + STARTED) == newest.started_text:
                 await fence()
-                await _delete_files(archive, name)
+                await delete_files(archive, name)
     for name in archive.emptied:
         if name < name_prefix(cutoff):  # A later one may be about to get its first file.
             await archive.location.remove_directory(name)
 
 
-async def _delete_files(archive: Archive, name: str) -> None:
+async def delete_increment(archive: Archive, name: str, *, has_stored_files: bool = True) -> None:
+    """Delete an increment of a continuous schedule. The manifest goes first, so that a listed one has its files."""
+    await archive.location.delete(name + MANIFEST)
+    if has_stored_files:
+        await delete_files(archive, name)
+
+
+async def delete_files(archive: Archive, name: str) -> None:
     files = [f"{name}/{file}" for file in await archive.location.names(name) if _OWN_FILE.fullmatch(file)]
-    for file in (*files, name + DONE, name + STARTED):
+    for file in files if is_increment_name(name) else (*files, name + DONE, name + STARTED):
         await archive.location.delete(file)
     await archive.location.remove_directory(name)

@@ -14,15 +14,9 @@ from txndb.exceptions import sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import make_timestamp, physical_us
-from txndb.sql.backup.archive import (
-    CONFIGURATION_SINCE,
-    MANIFEST,
-    Archive,
-    BadFileError,
-    Manifest,
-    name_prefix,
-)
+from txndb.sql.backup.archive import CONFIGURATION_SINCE, MANIFEST, Archive, BadFileError, Manifest
 from txndb.sql.backup.encryption import KEY_OPTION, PASSPHRASE_OPTION, Derivation, Keyring
+from txndb.sql.backup.links import name_prefix
 from txndb.sql.backup.request import RestoreRequest
 from txndb.sql.backup.targets import TargetName, TargetNames
 from txndb.sql.catalog.activity import CopyProgress
@@ -85,8 +79,7 @@ async def run(
         elif node.verb == "RESTORE":
             found = await _restore(session, node, archive, params)
         else:
-            found = await archive.intact_at_once(await archive.require_names())
-            await archive.note_broken_chains(found)
+            found = await archive.survey()
             if "check_files" in dict(node.options) or not found:
                 await archive.verify(found)
     except BadFileError as bad:
@@ -122,7 +115,7 @@ def columns(node: BackupStatement) -> tuple[ColumnInfo, ...]:
 
 def _row(backup: Manifest) -> tuple[Datum, ...]:
     times = (wall_us - UNIX_EPOCH_US for wall_us in backup.wall_times_us)
-    kind = "incremental" if backup.base else "full"
+    kind = "full" if backup.is_full else "incremental"
     size = sum(file.size for file in backup.files)
     return backup.name, kind, backup.target.text, *times, size, backup.cluster
 

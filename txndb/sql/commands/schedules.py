@@ -11,11 +11,13 @@ import msgspec
 from txndb.exceptions import sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
+from txndb.releases.versions import Since
+from txndb.sql.backup.protected_timestamps import schedule_protected_timestamp_key
 from txndb.sql.commands.backup import backup_details, describe, open_archive
 from txndb.sql.commands.jobs import require_writable, result_columns
 from txndb.sql.job_types.backup_job import check_encryption, check_same_target, latest_backup, schedule_marker
 from txndb.sql.job_types.job_runner import owner_of
-from txndb.sql.jobs.records import allocate_id
+from txndb.sql.jobs.records import Status, allocate_id, read_active
 from txndb.sql.jobs.schedules import (
     ALWAYS,
     Schedule,
@@ -31,6 +33,7 @@ from txndb.sql.session.api import Result
 from txndb.sql.session.blocks.block import Block, reading
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
+from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.types.datetime.interval import parse_interval
 from txndb.sql.types.representations import NAME_BYTES_MAX
 from txndb.txn.api import Txn
@@ -65,6 +68,28 @@ def _check_options(node: CreateSchedule) -> dict[str, str]:
     if options.get("first_run", "now") != "now":
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "the only value of first_run is 'now'")
     return options
+
+
+def _check_continuous(session: Session, node: CreateSchedule) -> None:
+    if session.services.kv.version_in_use < Since.STANDBY:
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED,
+            f"a schedule that runs every few seconds needs cluster version {Since.STANDBY}",
+            hint="Finish the upgrade of all nodes.",
+        )
+    if node.backup.names:
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED,
+            "a schedule that runs every few seconds must back up the whole cluster",
+            detail="It follows the changes of the whole catalog, and does not look up names again.",
+            hint="RESTORE can take single databases and tables from a backup of the cluster.",
+        )
+    if node.full_backup == ALWAYS:
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE,
+            "a schedule that runs every few seconds cannot have FULL BACKUP ALWAYS",
+            hint="Write, for example, FULL BACKUP '@daily'.",
+        )
 
 
 def _retention_us(text: str) -> int:
@@ -109,8 +134,10 @@ async def create_schedule(
         retention_us=_retention_us(options["retention"]) if "retention" in options else 0,
         next_run_us=0,
     )
+    if schedule.is_continuous:
+        _check_continuous(session, node)
     next_run_us = schedule.next_run_after(now_us)
-    schedule.next_run_us = now_us if "first_run" in options else next_run_us
+    schedule.next_run_us = now_us if "first_run" in options or schedule.is_continuous else next_run_us
     if not _may_create(session, node, schedule, await read_schedules(services.kv.snapshot())):
         return Result("CREATE SCHEDULE", COLUMNS, [])
     details = await backup_details(session, node.backup, archive)
@@ -153,10 +180,15 @@ async def show_schedules(
     return Result(f"SHOW {len(rows)}", COLUMNS, rows)
 
 
+async def _end_continuous_job(services: SqlServices, txn: Txn, schedule: Schedule) -> None:
+    if (record := await read_active(txn, schedule.last_job_id)) is not None:
+        await services.jobs.end(txn, record, Status.SUCCEEDED)
+
+
 async def control_schedule(
     session: Session, node: ControlSchedule, _s: Source, _p: Sequence[Datum], _b: Block | None
 ) -> Result:
-    """Run DROP, PAUSE or RESUME SCHEDULE. A job that is running goes on."""
+    """Run DROP, PAUSE or RESUME SCHEDULE. A backup that is running goes on, but a continuous job ends."""
     services = session.services
     tag = f"{node.verb} SCHEDULE"
     require_writable(session, tag)
@@ -164,11 +196,15 @@ async def control_schedule(
     async def change(txn: Txn) -> bool:
         found = [one for one in await read_schedules(txn) if node.schedule in (one.id, one.label)]
         for schedule in found:
+            if schedule.is_continuous and node.verb != "RESUME":
+                await _end_continuous_job(services, txn, schedule)
             if node.verb == "DROP":
                 delete_schedule(txn, schedule.id)
+                txn.delete(schedule_protected_timestamp_key(schedule.id))
             elif schedule.is_paused != (node.verb == "PAUSE"):
                 schedule.is_paused = node.verb == "PAUSE"
-                schedule.next_run_us = schedule.next_run_after(services.wall_us())
+                now_us = services.wall_us()
+                schedule.next_run_us = now_us if schedule.is_continuous else schedule.next_run_after(now_us)
                 put_schedule(txn, schedule)
         await txn.commit()
         return bool(found)

@@ -20,10 +20,11 @@ from txndb.exceptions.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind
 from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
 from txndb.releases.versions import Since
-from txndb.sql.backup.archive import STARTED, Archive, BackupWriter, Manifest, name_prefix
-from txndb.sql.backup.backup import BackupCheckpoint, BackupCopy, copied_tables
+from txndb.sql.backup.archive import STARTED, Archive, BackupWriter, Manifest
+from txndb.sql.backup.backup import BackupCheckpoint, BackupCopy
 from txndb.sql.backup.chains import Chain, require_bases, usable_chain
-from txndb.sql.backup.history import mark_history, was_recovered_since, why_not_continued
+from txndb.sql.backup.history import MARK_BYTES, mark_history, was_recovered_since, why_not_continued
+from txndb.sql.backup.links import name_prefix
 from txndb.sql.backup.memory import BackupMemory
 from txndb.sql.backup.protected_timestamps import (
     ProtectedTimestamp,
@@ -31,6 +32,7 @@ from txndb.sql.backup.protected_timestamps import (
     job_protected_timestamp_key,
 )
 from txndb.sql.backup.retention import delete_expired
+from txndb.sql.backup.system_rows import copied_tables
 from txndb.sql.backup.targets import TargetNames
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
@@ -52,7 +54,6 @@ from txndb.sql.session.shared.services import SqlServices
 from txndb.txn.api import Txn
 
 _TAKE_FULL: Final = "Take a full backup: BACKUP … INTO without LATEST IN."
-_MARK_BYTES: Final = 16
 
 
 class BackupPlan(msgspec.Struct):
@@ -107,6 +108,13 @@ async def _chain_to_continue(services: SqlServices, archive: Archive) -> Chain:
     names = await archive.require_names(finds_all_lost=False)
     async for last in archive.intact(name for name in reversed(names) if name not in archive.faults):
         _check_same_cluster(services, archive, last)
+        if last.is_continuous:
+            raise sql_error(
+                SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+                f"the latest backup in {archive.location.address} belongs to a continuous schedule",
+                detail="Only such a schedule can add increments to it.",
+                hint=_TAKE_FULL,
+            )
         if (chain := await usable_chain(archive, last)) is None:
             continue
         if reason := await why_not_continued(services.kv, last):
@@ -178,7 +186,7 @@ async def _make_plan(
     base = chain.last if chain else None
     last = previous.last if isinstance(previous, Chain) else previous
     at, catalog = await (_present(services, base) if read_ts is None else _past(services, read_ts, last))
-    history = await mark_history(kv, at, services.random_bytes(_MARK_BYTES))
+    history = await mark_history(kv, at, services.random_bytes(MARK_BYTES))
     if base is not None:  # A recovery since the base was chosen must fail this backup.
         history = replace(history, recovered_us=base.history.recovered_us)
     earlier_target = base.target if base else None
@@ -186,7 +194,7 @@ async def _make_plan(
         with suppress(SnapshotTooOldError):  # copying the catalog fails too, and explains why
             earlier_target = await details.target.resolve_since(kv, base, at)
     backup = Manifest(
-        cluster_version=kv.version_in_use,
+        cluster_version=kv.promised_version,
         cluster=services.admin.cluster_name,
         name=f"{name_prefix(at)}-{services.random_bytes(4).hex()}",
         base=base.name if base else "",
@@ -271,8 +279,12 @@ async def resume_backup(session: Session, claim: Claim) -> None:
         await archive.location.read(details.marker)
         if details.plan is None:
             await _plan_scheduled(services, archive, details, claim)
+        elif (manifest := details.plan.manifest).is_continuous and not await archive.location.names(
+            manifest.name
+        ):
+            await archive.location.write(manifest.name + STARTED, manifest.started_text)
         backup = await _BackupRun(session, archive, details, claim).run()
-        if backup.schedule:
+        if backup.schedule and not backup.is_continuous:
             await _check_target_exists(services, details.target, backup)
             await _apply_retention(services, archive, backup, claim)
         if archive.faults:
@@ -335,6 +347,8 @@ async def _chain_of_schedule(
     limits = services.kv.limits
     if physical_us(Timestamp(last.at)) <= now_us - max(limits.backup_hold_us, limits.versions_us):
         return None
+    if last.is_continuous:
+        return None
     if last.cluster != services.admin.cluster_name or await why_not_continued(services.kv, last):
         return None
     if (chain := await usable_chain(archive, last)) is None:
@@ -343,19 +357,21 @@ async def _chain_of_schedule(
     return None if schedule.needs_full(full_us - time.offset_us, now_us - time.offset_us) else chain
 
 
-class _BackupUse(msgspec.Struct):
+class BackupUse(msgspec.Struct):
     """A partial decoding of any job's details, to find the backup that the job needs: the one that a restore reads, or
     the one that an incremental backup builds on.
     """
 
+    marker: str = ""
     backup: str = ""
+    at: int = 0
     plan: BackupPlan | None = None
 
 
 async def _apply_retention(services: SqlServices, archive: Archive, backup: Manifest, claim: Claim) -> None:
     async def fence() -> list[str]:
         await claim.fenced_timestamp()
-        uses = await read_active_details(services.kv.snapshot(), _BackupUse)
+        uses = await read_active_details(services.kv.snapshot(), BackupUse)
         return [use.plan.manifest.base if use.plan else use.backup for use in uses]
 
     schedule = await read_schedule(services.kv.snapshot(), backup.schedule)

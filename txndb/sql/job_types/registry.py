@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from txndb.sql.job_types import backup_job, concurrent_index, cron_scheduler, restore_job
+from txndb.sql.job_types import backup_job, concurrent_index, continuous_backup, cron_scheduler, restore_job
 from txndb.sql.job_types.spec import JobSpec, resuming
 from txndb.sql.job_types.subscriptions import worker
 from txndb.sql.jobs.records import JobType
@@ -19,6 +19,13 @@ JOB_SPECS: Final = {
         run=resuming(lambda session, claim: backup_job.resume_backup(session, claim)),
         needs_location=True,
         protects_timestamp=True,
+    ),
+    JobType.CONTINUOUS_BACKUP: JobSpec(
+        run=resuming(lambda session, claim: continuous_backup.run_continuous_backup(session, claim)),
+        needs_location=True,
+        counts_as_load=False,
+        has_run_limit=False,
+        wait_refusal=Refusal("is a continuous backup", "It runs until its schedule is paused or dropped."),
     ),
     JobType.RESTORE: JobSpec(
         run=resuming(lambda session, claim: restore_job.resume_restore(session, claim)),

@@ -16,8 +16,9 @@ from txndb.encoding.locations import IndexLocation
 from txndb.exceptions import SqlError, sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import make_timestamp
-from txndb.sql.backup.archive import Archive, Manifest, name_prefix
+from txndb.sql.backup.archive import LISTINGS_MAX, MANIFEST, Archive, BadFileError, Manifest
 from txndb.sql.backup.latest_privileges import LatestPrivileges
+from txndb.sql.backup.links import links_among, name_prefix, parse_link
 from txndb.sql.backup.request import RestoreRequest
 from txndb.sql.backup.restore import Restore, RestoreCheckpoint, Writes, assign_ids, moved_indexes
 from txndb.sql.backup.selection import Selection
@@ -82,15 +83,32 @@ class RestoreDetails(LocationDetails, kw_only=True):
 
 async def find_covering_backup(archive: Archive, wall_us: int | None) -> tuple[Manifest, int]:
     """Return the backup that covers a wall time, or else the latest backup, with the timestamp to restore."""
-    names = await archive.require_names()
-    if wall_us is None:
-        last = await archive.manifest(names[-1])  # do not fall back to an earlier backup, which lacks commits
-        return last, last.at
-    offset_us, changed_us = await _offset_at(archive, names, wall_us)
-    at = make_timestamp(wall_us + offset_us)
-    async for found in archive.intact([name for name in names if name >= name_prefix(at)]):
-        if found.since <= at and found.time_offset_changed_us == changed_us:
-            return found, at
+    while True:
+        try:
+            return await _find_among(archive, await archive.require_names(), wall_us)
+        except BadFileError:
+            deleted = [
+                name for name, error in archive.faults.items() if await archive.was_deleted(name, error)
+            ]
+            if not deleted:
+                raise
+            archive.faults.clear()
+
+
+async def _find_among(archive: Archive, names: list[str], wall_us: int | None) -> tuple[Manifest, int]:
+    if wall_us is None:  # Do not fall back to an earlier backup, which lacks commits.
+        latest = names[-1].partition("-")[0]
+        async for found in archive.intact([name for name in reversed(names) if name.startswith(latest)]):
+            return found, found.at
+    else:
+        offset_us, changed_us = await _offset_at(archive, names, wall_us)
+        at = make_timestamp(wall_us + offset_us)
+        later = [name for name in names if name >= name_prefix(at)]
+        async for found in archive.intact(
+            n for n in later if not (link := parse_link(n)) or link.since <= at
+        ):
+            if found.since <= at and found.time_offset_changed_us == changed_us:
+                return found, at
     for error in archive.faults.values():
         raise error
     hint = "SHOW BACKUPS lists the times that are covered. A full backup covers its own time only."
@@ -126,7 +144,9 @@ async def start_restore(
 ) -> list[Manifest] | int:
     """Run a restore and return the backups that it has read. If it is detached, return its job's id at once."""
     services = session.services
-    chain = await archive.chain(last)
+    chain = await archive.chain(last, details.at)
+    if last.is_continuous:  # A merge may delete an increment.
+        details.marker = chain[0].name + MANIFEST
     restoring = await _open(session, archive, chain, details)
     with reading(services, None) as block:
         catalog = (await block.catalog_use.tracking_catalog()).tracking(None)
@@ -154,8 +174,24 @@ async def start_restore(
 async def resume_restore(session: Session, claim: Claim) -> None:
     details = await session.services.jobs.read_details(claim.id, RestoreDetails)
     archive = await details.open_archive(session.services, "restore")
-    chain = await archive.chain(await archive.manifest(details.backup))
+    chain = await archive.chain(await _last_backup(archive, details), details.at)
     await (await _open(session, archive, chain, details)).run_as_job(archive, claim)
+
+
+async def _last_backup(archive: Archive, details: RestoreDetails) -> Manifest:
+    """Return the backup that a job restores, or else an increment into which that has been merged."""
+    try:
+        return await archive.manifest(details.backup)
+    except BadFileError:
+        if (merged := parse_link(details.backup)) is None or merged.is_full:
+            raise
+        for _ in range(LISTINGS_MAX):
+            links = [link for link in links_among(await archive.names()) if link.tag == merged.tag]
+            async for backup in archive.intact(
+                one.name for one in links if one.since <= details.at <= one.at
+            ):
+                return backup
+        raise
 
 
 async def _open(

@@ -27,7 +27,9 @@ async def start_scheduled_job(services: SqlServices, schedule_id: int) -> None:
         last = await read_job(txn, schedule.last_job_id)
         if last is not None and not last.is_finished:
             return
-        record = await new_record(services, JobType.BACKUP, schedule.command, schedule.owner)
+        kind = JobType.CONTINUOUS_BACKUP if schedule.is_continuous else JobType.BACKUP
+        record = await new_record(services, kind, schedule.command, schedule.owner)
+        record.backed_up_us = last.backed_up_us if last else 0
         details = msgspec.msgpack.decode(schedule.details, type=BackupDetails)
         details.is_incremental = last is not None and last.status is not Status.FAILED
         record.schedule_id = schedule.id

@@ -91,7 +91,7 @@ class JobRegistry:
         """The record of each type of job. The node's poller sets this."""
 
     def metrics(self) -> dict[str, float]:
-        age_us = self.wall_us() - self.last_backup_us
+        age_us = self.wall_us() - max([self.last_backup_us, *self.schedules.backed_up_times_us()])
         overdue_us = max([0, *(self.wall_us() - due_us for due_us in self.cron_due_us.values())])
         return {
             "txndb_jobs_running": len(self.claims),
@@ -202,6 +202,9 @@ class Claim:
         """A callback that returns the fraction done and a status text. Both are stored with each renewal of
         the claim.
         """
+        self.annotate: Callable[[JobRecord], None] = lambda _record: None
+        """A callback that makes further changes to the record with each renewal."""
+        self._skips_renewal_until_us = 0
         self._is_lost = False
         self._scope: asyncio.Timeout | None = None
         self._committed_at = self._fenced_at = Timestamp(0)
@@ -237,23 +240,26 @@ class Claim:
         if self._is_lost:
             raise ClaimLostError
 
-    async def update(self, change: Callable[[Txn, JobRecord], Awaitable[None] | None]) -> None:
+    async def update(self, change: Callable[[Txn, JobRecord], Awaitable[None] | None]) -> Timestamp:
         """Apply `change` in a transaction that commits only while this claim holds. It also renews the claim and stores
-        the job's progress.
+        the job's progress. Return the timestamp of the commit.
         """
 
-        async def write(txn: Txn) -> None:
+        async def write(txn: Txn) -> Timestamp:
             record = await self.fence(txn)
             record.modified_us = self._registry.wall_us()
             record.expires_us = record.modified_us + self._kv.limits.job_claim_us
             record.fraction, record.running_status = self.progress()
+            self.annotate(record)
             if (pending := change(txn, record)) is not None:
                 await pending
             if not record.is_finished:
                 put_job(txn, record)
-            self._committed_at = max(await txn.commit(), self._committed_at)
+            commit_ts = await txn.commit()
+            self._committed_at = max(commit_ts, self._committed_at)
+            return commit_ts
 
-        await run(self._kv, write)
+        return await run(self._kv, write)
 
     # --- checkpoints
 
@@ -327,9 +333,19 @@ class Claim:
             if self._scope is not None:
                 self._scope.reschedule(asyncio.get_running_loop().time())
 
+    def skip_renewal(self) -> None:
+        """Leave out the next renewal, because an update has just done its work, and another is likely to follow."""
+        self._skips_renewal_until_us = self._registry.wall_us() + self._renewal_us * 3 // 2
+
+    @property
+    def _renewal_us(self) -> int:
+        return self._kv.limits.job_claim_us // RENEWALS_PER_CLAIM
+
     async def _renew(self) -> None:
         while self._scope is not None:
-            await asyncio.sleep(self._kv.limits.job_claim_us / RENEWALS_PER_CLAIM / 1e6)
+            await asyncio.sleep(self._renewal_us / 1e6)
+            if 0 < self._skips_renewal_until_us - self._registry.wall_us() <= 2 * self._renewal_us:
+                continue
             with best_effort():  # the next renewal tries again
                 try:
                     await self.update(lambda _txn, _record: None)

@@ -58,6 +58,7 @@ class JobType(enum.StrEnum):
     """The name under which a type of job is stored and shown."""
 
     BACKUP = "BACKUP"
+    CONTINUOUS_BACKUP = "CONTINUOUS BACKUP"
     CRON = "CRON"
     RESTORE = "RESTORE"
     SCHEMA_CHANGE = "SCHEMA CHANGE"
@@ -126,6 +127,9 @@ class JobRecord(msgspec.Struct, kw_only=True):
     fraction: float | None = None
     running_status: str = ""
     error: JobError | None = None
+    """The error that ended the job, or the one that hinders a continuous backup at present."""
+    backed_up_us: int = 0
+    """For a continuous backup, the latest time that is known to be restorable."""
 
     @property
     def is_finished(self) -> bool:

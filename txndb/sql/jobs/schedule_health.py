@@ -1,7 +1,8 @@
 """Tracks how the runs of each backup schedule have ended, for the metrics and the console.
 
 The outcomes come from the records of finished jobs, so they are the same on every node and after a restart. A node
-remembers how far it has read for each schedule, and reads nothing while no schedule starts a job.
+remembers how far it has read for each schedule, and reads nothing while no schedule starts a job. A continuous
+schedule's job does not end, and reports in its own record.
 """
 
 from __future__ import annotations
@@ -9,14 +10,27 @@ from __future__ import annotations
 import enum
 import math
 from collections.abc import Sequence
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from txndb.primitives.metric_labels import with_labels
-from txndb.sql.jobs.records import CLOCKS_APART_US, FINISHED_JOBS, JobRecord, Status, decode_job, id_key
+from txndb.sql.jobs.records import (
+    CLOCKS_APART_US,
+    FINISHED_JOBS,
+    JobError,
+    JobRecord,
+    Status,
+    decode_job,
+    id_key,
+    read_job,
+)
 from txndb.sql.jobs.schedules import Schedule, read_schedules
 from txndb.txn.api import KV, ReadView
+
+STALLED_US: Final = 300_000_000
+"""A continuous schedule that has got no further for this long is failing, even without an error."""
 
 
 class ScheduleState(enum.StrEnum):
@@ -33,23 +47,43 @@ class ScheduleHealth(msgspec.Struct):
     last_success: JobRecord | None = None
     checked_job_id: int = 0
     """All of the schedule's jobs up to this id have ended and have been considered."""
+    lasting: JobRecord | None = None
+    """The latest job of a continuous schedule."""
 
     @property
-    def is_failing(self) -> bool:
-        """Whether the latest run that has ended has failed or was canceled."""
-        return self.last_ended is not None and self.last_ended.status is not Status.SUCCEEDED
+    def error(self) -> JobError | None:
+        """The error of the latest run that has ended, or the one that hinders a continuous schedule."""
+        job = self.lasting or self.last_ended
+        return job.error if job else None
 
     @property
-    def state(self) -> ScheduleState:
-        if self.schedule.is_paused:
+    def is_paused(self) -> bool:
+        return self.schedule.is_paused or (self.lasting is not None and self.lasting.status is Status.PAUSED)
+
+    def is_failing(self, now_us: int) -> bool:
+        """Return whether the latest run that has ended has failed or was canceled, or a continuous one is hindered."""
+        if self.lasting is not None and self.lasting.backed_up_us and not self.is_paused:
+            progress_us = max(self.lasting.backed_up_us, self.lasting.created_us)
+            return self.error is not None or now_us - progress_us > STALLED_US
+        return self.error is not None
+
+    def state(self, now_us: int) -> ScheduleState:
+        if self.is_paused:
             return ScheduleState.PAUSED
-        return ScheduleState.FAILING if self.is_failing else ScheduleState.ACTIVE
+        return ScheduleState.FAILING if self.is_failing(now_us) else ScheduleState.ACTIVE
+
+    @property
+    def backed_up_us(self) -> int:
+        """When the last successful run began, or how far a continuous schedule has come. It is 0 before a success."""
+        if self.lasting is not None:
+            return self.lasting.backed_up_us
+        return self.last_success.created_us if self.last_success else 0
 
     def age_us(self, now_us: int) -> float:
-        """Return the time since the last successful run began, or infinity if there is none or its clock was wrong."""
-        if self.last_success is None or self.last_success.created_us > now_us + CLOCKS_APART_US:
+        """Return the time since `backed_up_us`, or infinity if there is none or its clock was wrong."""
+        if not 0 < self.backed_up_us <= now_us + CLOCKS_APART_US:
             return math.inf
-        return max(0, now_us - self.last_success.created_us)
+        return max(0, now_us - self.backed_up_us)
 
 
 class ScheduleMonitor:
@@ -67,8 +101,11 @@ class ScheduleMonitor:
         outdated = {
             schedule_id: health
             for schedule_id, health in by_id.items()
-            if health.checked_job_id < health.schedule.last_job_id
+            if health.checked_job_id < health.schedule.last_job_id and not health.schedule.is_continuous
         }
+        for health in by_id.values():
+            if health.schedule.is_continuous:
+                health.lasting = await read_job(view, health.schedule.last_job_id)
         if outdated:
             await _read_outcomes(view, outdated)
         self._by_id = by_id
@@ -78,15 +115,24 @@ class ScheduleMonitor:
         """Return the ids of the job records from which a restarted node learns the schedules' health."""
         snapshot = kv.snapshot()
         schedules = await self.refresh(snapshot, await read_schedules(snapshot))
-        return {job.id for health in schedules for job in (health.last_ended, health.last_success) if job}
+        jobs = [
+            job for health in schedules for job in (health.last_ended, health.last_success, health.lasting)
+        ]
+        return {job.id for job in jobs if job}
+
+    def backed_up_times_us(self) -> list[int]:
+        """Return how far each continuous schedule has come that has anything to restore."""
+        return [
+            health.backed_up_us for health in self._by_id.values() if health.lasting and health.backed_up_us
+        ]
 
     def metrics(self, now_us: int) -> dict[str, float]:
         samples: dict[str, float] = {}
         for health in self._by_id.values():
             values = {
                 "txndb_backup_schedule_age_seconds": health.age_us(now_us) / 1e6,
-                "txndb_backup_schedule_paused": health.schedule.is_paused,
-                "txndb_backup_schedule_failing": health.is_failing,
+                "txndb_backup_schedule_paused": health.is_paused,
+                "txndb_backup_schedule_failing": health.is_failing(now_us),
             }
             samples |= with_labels(values, schedule=health.schedule.label)
         return samples

@@ -10,8 +10,8 @@ from txndb.encoding.keys import prefix_end
 from txndb.exceptions import sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.store import SCHEDULES
-from txndb.sql.jobs.records import CLOCKS_APART_US, JobOwner, id_key, read_jobs
-from txndb.sql.types.datetime.cron_expressions import next_time
+from txndb.sql.jobs.records import CLOCKS_APART_US, JobOwner, JobRecord, id_key, read_jobs
+from txndb.sql.types.datetime.cron_expressions import is_interval, next_job_time, next_time
 from txndb.txn.api import Lock, ReadView, Txn
 
 ALWAYS: Final = "ALWAYS"
@@ -20,7 +20,7 @@ _HOUR_US: Final = 3600 * 1_000_000
 
 
 class Schedule(msgspec.Struct, kw_only=True):
-    """One schedule. It has at most one job at a time."""
+    """One schedule. It has at most one job at a time, except that a continuous one has a second for a full backup."""
 
     id: int
     label: str
@@ -39,10 +39,27 @@ class Schedule(msgspec.Struct, kw_only=True):
     next_run_us: int
     is_paused: bool = False
     last_job_id: int = 0
+    full_job_id: int = 0
+    """The job of a continuous schedule's latest full backup."""
+
+    @property
+    def is_continuous(self) -> bool:
+        """Whether the schedule runs every few seconds, as one lasting job (rule J17)."""
+        return is_interval(self.recurrence)
+
+    @property
+    def interval_us(self) -> int:
+        """The time between the increments of a continuous schedule."""
+        return self._next_time(self.recurrence, 0)
+
+    def _next_time(self, expression: str, after_us: int) -> int:
+        if self.is_continuous and is_interval(expression):
+            return next_job_time(expression, after_us) or after_us
+        return next_time(expression, after_us)
 
     def next_run_after(self, now_us: int) -> int:
         expressions = [self.recurrence] + [self.full_backup] * (self.full_backup != ALWAYS)
-        return min(next_time(expression, now_us) for expression in expressions)
+        return min(self._next_time(expression, now_us) for expression in expressions)
 
     def is_due(self, now_us: int) -> bool:
         """Return whether the next run's time has come, or was chosen by a clock that was far ahead (rule T9)."""
@@ -50,8 +67,14 @@ class Schedule(msgspec.Struct, kw_only=True):
             return False
         return not now_us < self.next_run_us <= self.next_run_after(now_us + CLOCKS_APART_US)
 
+    def shown_run_us(self, last: JobRecord | None) -> int:
+        """Return the time of the next backup. A continuous schedule does not store it, so that is an estimate."""
+        if self.is_continuous and last is not None:
+            return max(self.next_run_us, last.modified_us + self.interval_us)
+        return self.next_run_us
+
     def needs_full(self, last_full_us: int, now_us: int) -> bool:
-        return self.full_backup == ALWAYS or next_time(self.full_backup, last_full_us) <= now_us
+        return self.full_backup == ALWAYS or self._next_time(self.full_backup, last_full_us) <= now_us
 
 
 decode_schedule: Final = msgspec.msgpack.Decoder(Schedule).decode
@@ -62,6 +85,8 @@ def default_full_backup(recurrence: str, now_us: int) -> str:
 
     It is daily if the schedule runs at least hourly, weekly if it runs at least daily, and otherwise `ALWAYS`.
     """
+    if is_interval(recurrence):
+        return "@daily"
     at = next_time(recurrence, now_us)
     longest_us = 0
     for _ in range(24):

@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.sql.backup.archive import HistoryName
+from txndb.sql.backup.links import HistoryName
 from txndb.sql.catalog.store import STANDBY_KEY
 from txndb.sql.jobs.records import JobError
 from txndb.txn.api import Lock, ReadView, Txn

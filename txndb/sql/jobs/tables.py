@@ -72,7 +72,7 @@ def job_row(job: JobRecord, now_us: int) -> Row:
 def schedule_row(schedule: Schedule, last: JobRecord | None) -> Row:
     return (
         *(schedule.id, schedule.label, "PAUSED" if schedule.is_paused else "ACTIVE"),
-        None if schedule.is_paused else _time(schedule.next_run_us),
+        None if schedule.is_paused else _time(schedule.shown_run_us(last)),
         *(schedule.recurrence, schedule.full_backup),
         Interval(0, *divmod(schedule.retention_us, _DAY_US)) if schedule.retention_us else None,
         schedule.last_job_id or None,

@@ -50,3 +50,6 @@ class ChangeFeed(Protocol):
         receive: Callable[[list[Change]], None],
     ) -> None:
         """Pass all changes above `since` and up to the window's end to `receive`, in no particular order."""
+
+    async def changed_spans(self, span: Span, since: Timestamp, window: Window) -> list[Span]:
+        """Return the parts of a span that may have changes above `since` in the window, cut at the ends of ranges."""
