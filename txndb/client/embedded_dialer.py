@@ -66,6 +66,8 @@ DEFERRED_MODULES: Final = (
     "txndb.sql.job_types.cron_scheduler",
     "txndb.sql.job_types.restore_job",
     "txndb.sql.job_types.scheduled_jobs",
+    "txndb.sql.job_types.standby.following",
+    "txndb.sql.job_types.standby.promotion",
     "txndb.sql.job_types.subscriptions.worker",
     "txndb.text.regex",
     # These come after `regex`, which their parent package would otherwise load.

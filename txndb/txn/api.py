@@ -348,6 +348,9 @@ class Txn(ReadView, Protocol):
     def put_all(self, writes: Mapping[bytes, bytes | None]) -> None:
         """Buffer a batch of writes, in which None deletes a key."""
 
+    def lift_limits(self) -> None:
+        """Let the writes exceed the node's limits on the size of a transaction. Call this before the first."""
+
     def buffered(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
         """Return the buffered writes to those of the keys that have any."""
 

@@ -40,7 +40,7 @@ from txndb.txn.api import (
     existence_key_of,
 )
 from txndb.txn.attempt import Attempt
-from txndb.txn.buffer.write_buffer import WriteBuffer
+from txndb.txn.buffer.write_buffer import UNLIMITED, WriteBuffer
 from txndb.txn.commit.committer import commit
 from txndb.txn.gateway import Gateway, new_attempt_id
 from txndb.txn.ingest import finish_ingest, ingest
@@ -140,6 +140,9 @@ class Transaction:
 
     def snapshot_of(self, start: bytes, end: bytes) -> Timestamp | None:
         return None
+
+    def lift_limits(self) -> None:
+        self.attempt.buffer.limits = UNLIMITED
 
     def locking_view(self) -> LockingReader:
         return LockingReader(self._locker, is_retry=self.is_retry)

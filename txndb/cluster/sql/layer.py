@@ -47,6 +47,7 @@ from txndb.sql.backup.protected_timestamps import ProtectedTimestamp
 from txndb.sql.catalog.buckets import bucket_starts
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows, descriptor_key, load_catalog
+from txndb.sql.commands.promote import promotion_function
 from txndb.sql.ddl.index_data.garbage import RETIRED_BYTES_MIN, collect_garbage, count_garbage
 from txndb.sql.executor.scans import scan_spec
 from txndb.sql.executor.sequences.sweeper import BlockSweeper
@@ -125,6 +126,7 @@ class SqlNode:
         self._block_sweeper = BlockSweeper(self.services.sequences, self._open_transactions)
         self.services.virtual.register_function(follower_function(self.services))
         self.services.virtual.register_function(partitions_function(self.services))
+        self.services.virtual.register_function(promotion_function(self.services))
         self.services.columnar = self.columnar = ClusterCopies(node, self.services)
         for table in InternalTables(node, placement.store_pool, self.columnar, self.services).tables():
             self.services.virtual.register(table)

@@ -17,7 +17,7 @@ from txndb.encoding.keys import CLUSTER
 from txndb.exceptions import DiskFullError, SnapshotTooOldError
 from txndb.primitives.ids import Timestamp
 from txndb.sql.backup.archive import History, Manifest
-from txndb.txn.api import KV, Lock, Txn
+from txndb.txn.api import KV, Lock, ReadView, Txn
 from txndb.txn.run import run
 
 _RECOVERY_KEY: Final = CLUSTER + b"history\0recovery"
@@ -48,13 +48,13 @@ async def _store_mark(kv: KV, mark: bytes) -> None:
 
 async def mark_in(txn: Txn, mark: bytes) -> int:
     """Store a mark in a transaction, and return the time of the latest forced recovery."""
-    (row,) = await txn.get([_RECOVERY_KEY])
     txn.put(_MARK_KEY, mark)
-    return _time_in(row)
+    return await read_recovered_us(txn)
 
 
-async def read_recovered_us(kv: KV) -> int:
-    (row,) = await kv.snapshot().get([_RECOVERY_KEY])
+async def read_recovered_us(view: ReadView) -> int:
+    """Return when the cluster's present history began, or 0 if it is the first."""
+    (row,) = await view.get([_RECOVERY_KEY])
     return _time_in(row)
 
 
@@ -72,12 +72,12 @@ async def mark_history(kv: KV, at: Timestamp, mark: bytes) -> History:
 async def read_history(kv: KV, at: Timestamp) -> History:
     """Like `mark_history`, with the mark that is already stored."""
     marked_ts = max(at, kv.snapshot().fix())
-    return History(await read_recovered_us(kv), await _mark_at(kv, marked_ts), marked_ts)
+    return History(await read_recovered_us(kv.snapshot()), await _mark_at(kv, marked_ts), marked_ts)
 
 
 async def was_recovered_since(kv: KV, backup: Manifest) -> bool:
     """Return whether a forced recovery has happened since a backup began."""
-    return await read_recovered_us(kv) != backup.history.recovered_us
+    return await read_recovered_us(kv.snapshot()) != backup.history.recovered_us
 
 
 async def has_mark_of(kv: KV, backup: Manifest) -> bool:

@@ -418,10 +418,7 @@ def _can_stand_for(now: Descriptor | None, was: Descriptor) -> bool:
 
 
 def _as_restored(descriptor: Descriptor) -> Descriptor:
-    """Detach a subscription from its slot, which the restored copy must neither consume nor drop (rule X28)."""
-    if isinstance(descriptor, SubscriptionDesc):
-        return replace(descriptor, is_enabled=False, slot_name="", skip_lsn=0, job_number=0)
-    return descriptor
+    return descriptor.detached() if isinstance(descriptor, SubscriptionDesc) else descriptor
 
 
 def _holds_values_of(own: TypeDesc, old: TypeDesc) -> bool:

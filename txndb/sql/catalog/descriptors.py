@@ -942,6 +942,10 @@ class SubscriptionDesc(_InSchema, frozen=True, tag="subscription"):
     acl: Acl | None = None
     """No privilege applies to a subscription, so this is empty."""
 
+    def detached(self) -> SubscriptionDesc:
+        """Return a copy that neither consumes nor drops the original's slot, and has no job (rule X28)."""
+        return msgspec.structs.replace(self, is_enabled=False, slot_name="", skip_lsn=0, job_number=0)
+
 
 class Setting(msgspec.Struct, frozen=True, omit_defaults=True):
     """A parameter's default in new sessions of a database or role. `role_id` limits a database setting to one role."""
@@ -1283,6 +1287,13 @@ _encoder = msgspec.msgpack.Encoder(enc_hook=encode_definition)
 _decoder: msgspec.msgpack.Decoder[Descriptor] = msgspec.msgpack.Decoder(
     Descriptor, dec_hook=decode_definition
 )
+
+
+def indexes_of(found: Descriptor | None) -> list[IndexLocation]:
+    """Return the indexes that store a table's rows, or a database's large objects."""
+    if isinstance(found, DatabaseDesc):
+        return [found.large_object_location]
+    return found.locations if isinstance(found, TableDesc) else []
 
 
 def encode_descriptor(descriptor: Descriptor) -> bytes:

@@ -23,6 +23,7 @@ from txndb.sql.catalog.activity import CopyProgress
 from txndb.sql.commands.jobs import require_writable
 from txndb.sql.job_types.backup_job import BackupDetails, start_backup
 from txndb.sql.job_types.restore_job import RestoreDetails, find_covering_backup, start_restore
+from txndb.sql.job_types.standby import following
 from txndb.sql.parse.ast.backups import BackupStatement, RestoreFromHistory
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
 from txndb.sql.session.blocks.block import Block
@@ -45,6 +46,7 @@ _OPTIONS: Final[dict[str, tuple[tuple[str, ...], bool]]] = {
     "allow_other_cluster": (("BACKUP",), False),
     "unencrypted": (("BACKUP",), False),
     "detached": (("BACKUP", "RESTORE"), False),
+    "follow": (("RESTORE CLUSTER",), False),
     "details": (("SHOW",), False),
     "check_files": (("SHOW",), False),
     "new_db_name": (("RESTORE DATABASE",), True),
@@ -76,6 +78,8 @@ async def run(
     try:
         if node.verb == "BACKUP":
             found = await _backup(session, node, archive, params)
+        elif "follow" in dict(node.options):
+            found = await _follow(session, node, archive)
         elif node.verb == "RESTORE":
             found = await _restore(session, node, archive, params)
         else:
@@ -108,7 +112,7 @@ async def run(
 
 def columns(node: BackupStatement) -> tuple[ColumnInfo, ...]:
     """The columns of the statement's result."""
-    if "detached" in dict(node.options):
+    if dict(node.options).keys() & {"detached", "follow"}:
         return _JOB_COLUMNS
     return (*_COLUMNS, *text_columns("cluster_id")) if "details" in dict(node.options) else _COLUMNS
 
@@ -210,6 +214,19 @@ def restore_request(session: Session, node: BackupStatement) -> RestoreRequest:
         skip_missing_foreign_keys="skip_missing_foreign_keys" in options,
         skip_failed_indexes="skip_failed_indexes" in options,
     )
+
+
+async def _follow(session: Session, node: BackupStatement, archive: Archive) -> int:
+    require_writable(session, "RESTORE")
+    options = dict(node.options)
+    for name in sorted(options.keys() - {"follow", "detached", PASSPHRASE_OPTION, KEY_OPTION}):
+        raise sql_error(SqlState.SYNTAX_ERROR, f'option "{name}" cannot be given with follow')
+    if node.as_of is not None:
+        raise sql_error(SqlState.SYNTAX_ERROR, "AS OF SYSTEM TIME cannot be given with follow")
+    job_id = await following.start_following(session, archive, describe(node, archive))
+    if "detached" not in options:
+        await following.wait_for_first_step(session.services)
+    return job_id
 
 
 async def _restore(

@@ -10,7 +10,17 @@ from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
-from txndb.sql.commands import backup, cluster, demote, explain, inspect, jobs, restore_history, schedules
+from txndb.sql.commands import (
+    backup,
+    cluster,
+    demote,
+    explain,
+    inspect,
+    jobs,
+    promote,
+    restore_history,
+    schedules,
+)
 from txndb.sql.commands.calls import run_routine
 from txndb.sql.commands.constraints import set_constraints
 from txndb.sql.commands.copy import run as copy
@@ -48,6 +58,7 @@ from txndb.sql.parse.ast.cluster import (
     AlterNode,
     ConfigureZone,
     DemoteCluster,
+    PromoteCluster,
     SetClusterSetting,
     ShowClusterSetting,
 )
@@ -123,6 +134,8 @@ class UtilityStatements:
                 return backup.columns(node)
             case ast.Inspect():
                 return inspect.INSPECT_COLUMNS
+            case PromoteCluster():
+                return promote.COLUMNS
             case ShowJobs():
                 return jobs.SHOW_JOBS_COLUMNS
             case ShowSchedules() | CreateSchedule():
@@ -219,6 +232,7 @@ _HANDLERS: dict[type, Handler] = {
     ShowClusterSetting: cluster.show_cluster_setting,
     AlterNode: cluster.alter_node,
     DemoteCluster: demote.demote_cluster,
+    PromoteCluster: promote.promote_cluster,
     CallProcedure: run_routine,
     Do: run_routine,
     ast.LockTables: lock_tables,

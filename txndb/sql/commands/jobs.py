@@ -96,6 +96,8 @@ async def control_job(
     may = await _checker(session, None)
     rules = services.jobs.rules[job.type]
     _refuse(job, rules.control_refusal)
+    if status is Status.CANCELED:
+        _refuse(job, rules.cancel_refusal)
     if rules.needs_superuser:
         may.must_be_superuser(f"control a job of type {job.type}")
     if not may.acts_for(job.owner.role_id):

@@ -146,7 +146,7 @@ async def create_schedule(
         details.target.resolve(await block.catalog_use.tracking_catalog(), None)
     check_same_target(archive, await latest_backup(services, archive, details), details.target)
     schedule.id = await allocate_id(services.kv)
-    details.marker = schedule_marker(services, schedule.id)
+    details.marker = schedule_marker(services.admin.cluster_name, schedule.id)
     details.no_hold = schedule.full_backup == ALWAYS
     schedule.details = msgspec.msgpack.encode(details)
     await archive.location.write(details.marker, b"")

@@ -143,9 +143,9 @@ def check_same_target(archive: Archive, last: Manifest | None, target: TargetNam
         )
 
 
-def schedule_marker(services: SqlServices, schedule_id: int) -> str:
+def schedule_marker(cluster: str, schedule_id: int) -> str:
     """Return the name of the file by which nodes recognize a schedule's location (rule J7)."""
-    return f"schedule-{services.admin.cluster_name}-{schedule_id}"
+    return f"schedule-{cluster}-{schedule_id}"
 
 
 async def _present(services: SqlServices, base: Manifest | None) -> tuple[Timestamp, Catalog]:

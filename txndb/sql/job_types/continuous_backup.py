@@ -239,7 +239,7 @@ class _ContinuousRun:
         await check_encryption(services, self._details)
         latest = await latest_backup(services, archive, self._details)
         check_same_target(archive, latest, self._details.target)
-        history = HistoryName(services.admin.cluster_name, await read_recovered_us(self._kv))
+        history = HistoryName(services.admin.cluster_name, await read_recovered_us(self._kv.snapshot()))
         last = await anext(
             archive.intact(link.name for link in links_among(archive.listed, history)[::-1]), latest
         )

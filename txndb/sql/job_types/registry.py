@@ -10,6 +10,7 @@ from typing import Final
 
 from txndb.sql.job_types import backup_job, concurrent_index, continuous_backup, cron_scheduler, restore_job
 from txndb.sql.job_types.spec import JobSpec, resuming
+from txndb.sql.job_types.standby import following
 from txndb.sql.job_types.subscriptions import worker
 from txndb.sql.jobs.records import JobType
 from txndb.sql.jobs.rules import Refusal
@@ -35,6 +36,13 @@ JOB_SPECS: Final = {
     JobType.SCHEMA_CHANGE: JobSpec(
         run=resuming(lambda session, claim: concurrent_index.resume_builds(session, claim)),
         needs_superuser=False,
+    ),
+    JobType.STANDBY: JobSpec(
+        run=lambda services, claim: following.run_standby(services, claim),
+        needs_location=True,
+        counts_as_load=False,
+        has_run_limit=False,
+        cancel_refusal=Refusal("keeps the standby following", "Use PAUSE JOB, or ALTER CLUSTER PROMOTE."),
     ),
     JobType.SUBSCRIPTION: JobSpec(
         run=lambda services, claim: worker.run_subscription(services, claim),

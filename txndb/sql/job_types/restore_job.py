@@ -7,7 +7,7 @@ cluster's catalog may have changed meanwhile.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from functools import partial
 
 import msgspec
@@ -20,13 +20,14 @@ from txndb.sql.backup.archive import LISTINGS_MAX, MANIFEST, Archive, BadFileErr
 from txndb.sql.backup.latest_privileges import LatestPrivileges
 from txndb.sql.backup.links import links_among, name_prefix, parse_link
 from txndb.sql.backup.request import RestoreRequest
-from txndb.sql.backup.restore import Restore, RestoreCheckpoint, Writes, assign_ids, moved_indexes
+from txndb.sql.backup.restore import Restore, RestoreCheckpoint, assign_ids, moved_indexes
 from txndb.sql.backup.selection import Selection
 from txndb.sql.backup.targets import TargetNames
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import DatabaseDesc, TablespaceDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.job_types.ingests import ingesting
 from txndb.sql.job_types.job_runner import (
     LocationDetails,
     new_record,
@@ -37,15 +38,13 @@ from txndb.sql.job_types.job_runner import (
 )
 from txndb.sql.job_types.restored_schedules import prepare_schedules, store_schedules
 from txndb.sql.jobs.claims import Claim
-from txndb.sql.jobs.records import GARBAGE_SLOT, JobType, Status, mark_garbage, read_job, state_key
+from txndb.sql.jobs.records import GARBAGE_SLOT, JobType, state_key
 from txndb.sql.jobs.schedules import Schedule
 from txndb.sql.session.blocks.block import Block, reading
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
 from txndb.sql.session.shared.cluster import PolicyChange
 from txndb.txn.api import Txn
-from txndb.txn.gather import gather
-from txndb.txn.run import run
 
 
 class RestoreDetails(LocationDetails, kw_only=True):
@@ -214,7 +213,6 @@ class _RestoreRun:
         last: Manifest,
     ) -> None:
         self._session = session
-        self._kv = session.services.kv
         self._details = details
         self.restore = restore
         self._source = source
@@ -286,47 +284,13 @@ class _RestoreRun:
 
         saved = await claim.read_checkpoints(RestoreCheckpoint)
         with showing_progress(self._session, claim, archive.progress):
-            try:
-                first = saved[0] if saved else RestoreCheckpoint()
-                moved = dict(self._details.indexes)
-                await self.restore.copy(moved, partial(self._ingest, claim), first, claim.save_checkpoint)
-                await self._finish_ingest(moved.values())
-            except BaseException:
-                self._session.services.host.spawn(
-                    self._mark_late_rows(claim.id), f"late rows of job {claim.id}"
-                )
-                raise
+            first = saved[0] if saved else RestoreCheckpoint()
+            moved = dict(self._details.indexes)
+            async with ingesting(self._session.services, claim, moved.values()) as ingest:
+                await self.restore.copy(moved, ingest, first, claim.save_checkpoint)
             await self._session.transactions.autocommit(finish)
         if self._details.applies_configuration:
             self._session.services.jobs.alarm.ring()
-
-    async def _ingest(self, claim: Claim, pages: list[Writes]) -> None:
-        at = await claim.fenced_timestamp()
-        txn = self._kv.begin()
-        try:
-            await gather([txn.ingest(writes, at) for writes in pages])
-        finally:
-            await txn.rollback()
-
-    async def _finish_ingest(self, indexes: Iterable[IndexLocation]) -> None:
-        txn = self._kv.begin()
-        try:
-            await txn.finish_ingest([span for index in indexes for span in index.spans])
-        finally:
-            await txn.rollback()
-
-    async def _mark_late_rows(self, job_id: int) -> None:
-        """Mark the rows of a failed or canceled job as garbage again. Ending the job already did so, but a slow run
-        may have written more rows after the garbage collector finished.
-        """
-
-        async def mark(txn: Txn) -> None:
-            mark_garbage(txn, [new for _, new in self._details.indexes])
-            await txn.commit()
-
-        record = await read_job(self._kv.snapshot(), job_id)
-        if record is not None and record.status in (Status.FAILED, Status.CANCELED):
-            await run(self._kv, mark)
 
     async def _publish(self, block: Block, c: DdlContext, selection: Selection, ids: dict[int, int]) -> None:
         details = self._details

@@ -41,7 +41,7 @@ async def prepare_schedules(session: Session, archive: Archive, saved: list[Save
             _warn_of_omission(session, schedule, error)
             continue
         schedule.id = await allocate_id(session.services.kv)
-        details.marker = schedule_marker(session.services, schedule.id)
+        details.marker = schedule_marker(session.services.admin.cluster_name, schedule.id)
         try:
             await (await session.services.admin.open_location(schedule.location)).write(details.marker, b"")
         except SqlError as error:

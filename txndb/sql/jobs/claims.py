@@ -149,6 +149,27 @@ class JobRegistry:
 
         return await run(self.kv, take)
 
+    async def seize(self, job_id: int) -> Claim:
+        """Take over a job, even if it is paused or another node runs it. Raise `ClaimLostError` if it has ended.
+
+        The transaction has the highest lock priority, as in `set_status`.
+        """
+
+        async def take(txn: Txn) -> Claim:
+            record = await read_active(txn, job_id)
+            if record is None:
+                raise ClaimLostError
+            record.status = Status.RUNNING
+            claim = self.claim(record)
+            put_job(txn, record)
+            await txn.commit()
+            return claim
+
+        claim = await run(self.kv, take, age=(_OLDEST, id_key(b"", job_id)))
+        if (earlier := self.claims.get(job_id)) is not None:
+            earlier.interrupt()
+        return claim
+
     async def end(self, txn: Txn, record: JobRecord, status: Status, error: JobError | None = None) -> None:
         """End a job whose record the transaction has locked."""
         await end_job(txn, record, self.rules[record.type], status, self.wall_us(), error)

@@ -30,5 +30,7 @@ class JobRules:
     """Whether only superusers may cancel, pause and resume a job. Otherwise its owner may too."""
     control_refusal: Refusal | None = None
     """Why nobody may cancel, pause or resume a job."""
+    cancel_refusal: Refusal | None = None
+    """Why nobody may cancel a job that may be paused."""
     wait_refusal: Refusal | None = None
     """Why SHOW JOB WHEN COMPLETE cannot wait for a job."""

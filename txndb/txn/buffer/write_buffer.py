@@ -38,7 +38,9 @@ PAGE_KEYS = 4096
 SHORT_PAGE_KEYS = 32
 APPENDED_KEYS_MIN = 64
 """Fewer keys do not get a block of their own, because each block takes memory."""
-UNLIMITED: Final = NodeLimits(transaction_bytes=sys.maxsize, transaction_keys=sys.maxsize)
+UNLIMITED: Final = NodeLimits(
+    transaction_bytes=sys.maxsize, transaction_keys=sys.maxsize, transaction_locks=sys.maxsize
+)
 """The limits of a buffer that only serves to sort or to look up keys."""
 MERGE_SPEED: Final = 2
 """Merges write this many bytes for each byte that is buffered, so that they keep ahead."""
@@ -54,20 +56,20 @@ class WriteBuffer:
         "_epochs",
         "_is_discarded",
         "_last_epoch",
-        "_limits",
         "_memtable",
         "_owner",
         "_reservation",
         "_spilled",
         "expected_absent",
         "has_writes",
+        "limits",
     )
 
     def __init__(self, limits: NodeLimits, budget: MemoryBudget, owner: Owner) -> None:
         self.has_writes = False
         self.expected_absent: list[bytes] = []
         """The keys that must have no stored value at the commit."""
-        self._limits = limits
+        self.limits = limits
         self._budget = budget
         self._owner = owner
         self._memtable = Memtable()
@@ -163,8 +165,8 @@ class WriteBuffer:
         self._check_above_bytes = memory_bytes + min(
             UNCOUNTED_BYTES_MAX,
             self._budget.write_buffer_bytes - memory_bytes,
-            self._limits.transaction_bytes - memtable.size_bytes,
-            self._limits.transaction_keys - len(memtable.writes),
+            self.limits.transaction_bytes - memtable.size_bytes,
+            self.limits.transaction_keys - len(memtable.writes),
         )
         if self._reservation is not None:
             self._reservation.resize(memory_bytes)
@@ -182,14 +184,14 @@ class WriteBuffer:
 
     def _may_exceed_limits(self) -> bool:
         return (
-            self.key_count > self._limits.transaction_keys or self.size_bytes > self._limits.transaction_bytes
+            self.key_count > self.limits.transaction_keys or self.size_bytes > self.limits.transaction_bytes
         )
 
     def _check_limits(self, key_count: int, size_bytes: int) -> None:
-        if key_count > self._limits.transaction_keys:
-            raise _too_large(f"{self._limits.transaction_keys} rows and index entries")
-        if size_bytes > self._limits.transaction_bytes:
-            raise _too_large(f"{self._limits.transaction_bytes} bytes")
+        if key_count > self.limits.transaction_keys:
+            raise _too_large(f"{self.limits.transaction_keys} rows and index entries")
+        if size_bytes > self.limits.transaction_bytes:
+            raise _too_large(f"{self.limits.transaction_bytes} bytes")
 
     async def enforce_limits(self) -> None:
         """Raise 54000 if the spilled writes exceed a limit, which `put` may not have been able to tell yet."""

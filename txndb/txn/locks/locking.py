@@ -355,7 +355,7 @@ class Locker:
         if earlier_token and earlier_token != token:
             raise self.attempt.fail(reasons.TOKEN_CHANGED)
         footprint.add(descriptor, Token(token), spans)
-        locks_max = self.gateway.limits.transaction_locks
+        locks_max = self.attempt.buffer.limits.transaction_locks
         if len(footprint.spans) > locks_max:
             raise LimitError(
                 f"a transaction may hold at most {locks_max} locks",

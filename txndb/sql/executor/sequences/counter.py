@@ -56,6 +56,18 @@ class Counter(msgspec.Struct, frozen=True):
         count = max(1, min(count, (far - first) // step // SHARES))
         return range(first, first + count * step, step)
 
+    def after_skipping(self, sequence: SequenceDesc, count: int) -> Counter:
+        """Return the counter after `count` further values. Without CYCLE, it stops at the sequence's end."""
+        step = sequence.increment
+        near, far = (sequence.lowest, sequence.max_value)[:: 1 if step > 0 else -1]
+        steps = count - (not self.is_called)
+        steps_left = (far - self.last_value) // step
+        if steps <= steps_left or not sequence.cycle:
+            value = self.last_value + step * min(steps, steps_left)
+        else:
+            value = near + step * ((steps - steps_left - 1) % ((far - near) // step + 1))
+        return msgspec.structs.replace(self, last_value=value, is_called=True)
+
 
 class BlockUse(NamedTuple):
     """The last value that a node has handed out of a block, and the block's last value."""
@@ -81,3 +93,9 @@ def without_source(data: bytes) -> bytes:
     """Return a stored counter of any cluster version without its source, which a restored sequence does not have."""
     stored = msgspec.msgpack.decode(data)
     return msgspec.msgpack.encode(stored) if isinstance(stored, dict) and stored.pop("source", 0) else data
+
+
+def without_blocks(data: bytes) -> bytes:
+    """Return a stored counter of any cluster version without its holders and its source, for another cluster."""
+    stored = msgspec.msgpack.decode(data)
+    return Counter(stored["last_value"], stored["is_called"]).encode() if isinstance(stored, dict) else data

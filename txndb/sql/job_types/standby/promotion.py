@@ -1,0 +1,168 @@
+"""Turns a standby or a demoted cluster into a primary (rules J21 and J23)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from txndb.encoding.locations import IndexLocation
+from txndb.exceptions import OutcomeUnknownError, SqlError, TxndbError, sql_error
+from txndb.exceptions.sqlstate import SqlState
+from txndb.sql.backup.history import read_recovered_us, record_recovery
+from txndb.sql.catalog.descriptors import STANDBY_ID, Descriptor, SequenceDesc, SubscriptionDesc, TableDesc
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.store import sequence_key, write_changes
+from txndb.sql.executor.sequences.counter import Counter
+from txndb.sql.job_types.standby.following import require_backups, with_remedy
+from txndb.sql.job_types.standby.steps import StandbyDetails, Stepper, change_standby
+from txndb.sql.jobs.claims import Claim, ClaimLostError
+from txndb.sql.jobs.records import GARBAGE_SLOT, mark_garbage, state_key
+from txndb.sql.jobs.standby_state import StandbyState, put_standby_state, read_standby_state
+from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.session import Session
+from txndb.sql.session.shared.services import SqlServices
+from txndb.txn.api import Lock, Txn
+
+
+class Promoted(NamedTuple):
+    """The result of a promotion."""
+
+    state: StandbyState | None
+    """None if the cluster was demoted, and had followed nothing since."""
+    subscriptions: list[str] = []
+    """The subscriptions that were detached from their slots."""
+    unfinished_indexes: list[str] = []
+    was_recovered: bool = False
+    """Whether the standby has had a forced recovery, so that it may lack data from before its position."""
+
+
+def not_a_standby() -> SqlError:
+    return sql_error(
+        SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+        "recovery is not in progress",
+        hint="Only a standby or a demoted cluster can be promoted.",
+    )
+
+
+async def promote(services: SqlServices, *, is_forced: bool, skipped_values: int = 0) -> Promoted:
+    """Promote the cluster. Unless that `is_forced`, a standby first applies all that its location has.
+
+    Each sequence skips `skipped_values` values.
+    """
+    session = await services.startup.open_maintenance_session(services, "promotion")
+    try:
+        promoted = await _Promotion(session, skipped_values).run(is_forced=is_forced)
+    except ClaimLostError:
+        raise sql_error(
+            SqlState.OBJECT_IN_USE, "another session has paused the standby's job, or is promoting the cluster"
+        ) from None
+    except OutcomeUnknownError as error:
+        error.hint = "If pg_is_in_recovery() is still true, run the statement again."
+        raise
+    finally:
+        await session.close()
+    services.statements.log("the cluster has been promoted, and accepts writes")
+    services.jobs.alarm.ring()
+    return promoted
+
+
+class _Promotion:
+    def __init__(self, session: Session, skipped_values: int) -> None:
+        self._session = session
+        self._services = session.services
+        self._skipped_values = skipped_values
+
+    async def run(self, *, is_forced: bool) -> Promoted:
+        services = self._services
+        state = await read_standby_state(services.kv.snapshot())
+        if state is None or state.promoted_us:
+            return await change_standby(self._session, self._end_demotion)
+        if not state.position:
+            raise sql_error(
+                SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+                "the standby has not loaded its first backup yet",
+                hint="See txndb_internal.standby.",
+            )
+        claim = await services.jobs.seize(state.job_id)
+        try:
+            async with claim.renewing():
+                details = await services.jobs.read_details(claim.id, StandbyDetails)
+                if not is_forced:
+                    await self._catch_up(claim, details)
+                return await change_standby(
+                    self._session, lambda block, txn: self._end_following(claim, details, block, txn)
+                )
+        except (TxndbError, asyncio.CancelledError):
+            services.host.spawn(claim.release(), f"release of job {claim.id}")
+            raise
+
+    async def _catch_up(self, claim: Claim, details: StandbyDetails) -> None:
+        try:
+            archive = await details.open_archive(self._services, "restore")
+            stepper = Stepper(self._session, claim, details, archive)
+            await stepper.resume()
+            await stepper.catch_up()
+            await require_backups(archive, stepper.state)
+        except TxndbError as error:
+            if error.retryable or isinstance(error, OutcomeUnknownError):
+                raise
+            raise sql_error(
+                error.code,
+                f"the standby cannot apply all backups, and is not promoted: {error.message}",
+                detail=with_remedy(error).hint,
+                hint="ALTER CLUSTER PROMOTE WITH force gives up the commits that have not been applied.",
+            ) from None
+
+    async def _end_demotion(self, block: Block, txn: Txn) -> Promoted:
+        catalog = await block.catalog_use.tracking_catalog()
+        if catalog.standby is None or not catalog.standby.is_demoted:
+            raise not_a_standby()
+        await self._accept_writes(block, txn, catalog, [])
+        return Promoted(None)
+
+    async def _end_following(self, claim: Claim, details: StandbyDetails, block: Block, txn: Txn) -> Promoted:
+        await claim.fence(txn)
+        state = await read_standby_state(txn)
+        assert state is not None
+        state = replace(state, problem=None, promoted_us=self._services.wall_us())
+        was_recovered = await read_recovered_us(txn) != details.recovered_us
+        state.is_complete &= not was_recovered
+        put_standby_state(txn, state)
+        (abandoned,) = await txn.get([state_key(claim.id, GARBAGE_SLOT)], Lock.EXCLUSIVE)
+        if abandoned is not None:
+            mark_garbage(txn, msgspec.msgpack.decode(abandoned, type=list[IndexLocation]))
+        await claim.succeed_in(txn)
+        catalog = await block.catalog_use.tracking_catalog()
+        subscriptions = [one for one in catalog.descriptors.values() if isinstance(one, SubscriptionDesc)]
+        await self._accept_writes(block, txn, catalog, [one.detached() for one in subscriptions])
+        names = sorted(_qualified(catalog, one, one.name) for one in subscriptions)
+        return Promoted(state, names, sorted(_unfinished_indexes(catalog)), was_recovered)
+
+    async def _accept_writes(self, block: Block, txn: Txn, catalog: Catalog, put: list[Descriptor]) -> None:
+        if self._skipped_values:
+            await self._advance_sequences(txn, catalog)
+        await record_recovery(txn, self._services.kv.clock.time.now_us())  # A new history begins (rule J18).
+        write_changes(txn, put, [STANDBY_ID])
+        block.catalog_use.set_catalog(catalog.with_changes(put, [STANDBY_ID]))
+
+    async def _advance_sequences(self, txn: Txn, catalog: Catalog) -> None:
+        sequences = [one for one in catalog.descriptors.values() if isinstance(one, SequenceDesc)]
+        keys = [sequence_key(sequence.storage_id) for sequence in sequences]
+        for sequence, key, row in zip(sequences, keys, await txn.get(keys, Lock.EXCLUSIVE), strict=True):
+            if row is not None:
+                counter = Counter.decode(sequence, row, members=tuple)
+                txn.put(key, counter.after_skipping(sequence, self._skipped_values).encode())
+
+
+def _qualified(catalog: Catalog, owner: SubscriptionDesc | TableDesc, name: str) -> str:
+    return f'"{name}" in database "{catalog.descriptors[owner.database_id].name}"'
+
+
+def _unfinished_indexes(catalog: Catalog) -> Iterator[str]:
+    for table in catalog.descriptors.values():
+        if isinstance(table, TableDesc):
+            yield from (_qualified(catalog, table, index.name) for index in table.indexes if not index.valid)
