@@ -57,6 +57,11 @@ periods_option = click.option(
     help="Use production's timeouts, and hold a suitable fault for minutes, in all runs or none. By default the "
     "seed chooses.",
 )
+standby_option = click.option(
+    "--standby",
+    is_flag=True,
+    help="Add a second cluster that follows the backups, in each run that can have one.",
+)
 
 
 @click.command("sim")
@@ -91,6 +96,7 @@ periods_option = click.option(
     help="Lengthen the calm intervals until at least so many operations have succeeded in each run.",
 )
 @periods_option
+@standby_option
 @click.option(
     "--aged/--young",
     default=None,
@@ -153,6 +159,7 @@ def command(
     real_periods: bool | None = None,
     aged: bool | None = None,
     many_ranges: bool | None = None,
+    standby: bool = False,
 ) -> None:
     """Run the whole cluster in one process under virtual time and injected faults; any run repeats from its seed."""
     request = Request(
@@ -167,6 +174,7 @@ def command(
         real_periods=real_periods,
         is_aged=aged,
         many_ranges=many_ranges,
+        has_standby=standby,
     )
     if many_ranges and not allows_many_ranges(
         nodes=request.nodes, workload=request.workload, colocates=colocate, real_periods=real_periods

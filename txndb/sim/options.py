@@ -153,6 +153,8 @@ CRON: Final = "cron"
 """The operator action that disrupts a run of pg_cron (`txndb.sim.operators.cron_jobs`)."""
 SUBSCRIPTION: Final = "subscription"
 SUBSCRIPTION_SHARE: Final = 0.08
+STANDBY: Final = "standby"
+STANDBY_SHARE: Final = 0.08
 STREAM: Final = "stream"
 STREAM_SHARE: Final = 0.15
 FEED_KINDS: Final = ("copy", "copy", "stale_read")
@@ -308,13 +310,14 @@ def draw_options(
     real_periods: bool | None = None,
     is_aged: bool | None = None,
     many_ranges: bool | None = None,
+    has_standby: bool = False,
 ) -> WorldOptions:
     """Return the options of a run, chosen at random from `seed`.
 
     An argument that is not empty or zero overrides the random choice, without shifting the other random choices. `sql`
-    means that the run uses the real SQL database, `rare` allows `RARE_FAULTS`, and `colocates` forces `COLOCATE` and
-    `REFERENCE`. `real_periods`, `is_aged` and `many_ranges` are drawn if they are None. Optional features use separate
-    random generators, so that adding one does not change the other options of a seed.
+    means that the run uses the real SQL database, `rare` allows `RARE_FAULTS`, `colocates` forces `COLOCATE` and
+    `REFERENCE`, and `has_standby` forces `STANDBY`. `real_periods`, `is_aged` and `many_ranges` are drawn if they are
+    None. Optional features use separate random generators, so that adding one does not change a seed's other options.
     """
     if not allows_many_ranges(nodes=nodes, workload=workload, colocates=colocates, real_periods=real_periods):
         many_ranges = False
@@ -377,6 +380,7 @@ def draw_options(
             _RARE_STREAM: rare,
             _PERIODS_STREAM: real_periods,
             _MANY_RANGES_STREAM: many_ranges,
+            STANDBY: has_standby or None,
             COLOCATE: colocates or None,
             REFERENCE: colocates or None,
         },
@@ -818,6 +822,16 @@ _FEATURES: Final = (
     Feature(REELECTIONS, REELECTIONS_SHARE, with_fault(REELECTIONS, weight=1), "net", always_for=PARENTS),
     # This row shares the stream of the one before, and its share of 1 skips the number that selected that one.
     Feature(REELECTIONS, 1.0, _add_lock_races, "net", only_if=lambda options: options.workload == PARENTS),
+    # No other action may control the jobs, and the application's clients could not bear the DDL.
+    Feature(
+        STANDBY,
+        STANDBY_SHARE,
+        with_values(has_standby=True),
+        DATABASE,
+        since=BINARY_VERSION,
+        needs_real_time=True,
+        only_if=lambda options: JOB not in options.database_kinds and options.workload != APPLICATION,
+    ),
     # The last three rows undo some of the earlier changes.
     Feature(_PERIODS_STREAM, REAL_PERIODS_SHARE, _use_real_periods),
     Feature(

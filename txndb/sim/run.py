@@ -49,6 +49,7 @@ class Request(msgspec.Struct, frozen=True):
     real_periods: bool | None = None
     is_aged: bool | None = None
     many_ranges: bool | None = None
+    has_standby: bool = False
 
     def options(self, seed: int) -> WorldOptions:
         return draw_options(
@@ -64,6 +65,7 @@ class Request(msgspec.Struct, frozen=True):
             real_periods=self.real_periods,
             is_aged=self.is_aged,
             many_ranges=self.many_ranges,
+            has_standby=self.has_standby,
         )
 
     def replay_line(self, seed: int) -> str:
@@ -75,6 +77,8 @@ class Request(msgspec.Struct, frozen=True):
             line += f" --nodes {self.nodes}"
         if self.colocates:
             line += " --colocate"
+        if self.has_standby:
+            line += " --standby"
         if self.operations:
             line += f" --operations {self.operations}"
         if self.real_periods is not None:

@@ -16,7 +16,7 @@ import click
 import msgspec
 from click.core import ParameterSource
 
-from txndb.sim.cli import describe, periods_option
+from txndb.sim.cli import describe, periods_option, standby_option
 from txndb.sim.replay import save
 from txndb.sim.run import NODE_PARTS, Request, commit, replay_of, run_seeds, shrunk
 from txndb.sim.shrink import signature
@@ -65,6 +65,7 @@ class Summary(msgspec.Struct):
     help="Stop when so many have succeeded in all. A time limit then applies only if it is given.",
 )
 @periods_option
+@standby_option
 @click.option("--first-seed", type=int, default=1, show_default=True)
 @click.option("--faults", default="all", show_default=True)
 @click.option("--workload", default="", help="One workload instead of all.")
@@ -99,13 +100,19 @@ def main(
     parts: str,
     operations: int | None = None,
     real_periods: bool | None = None,
+    standby: bool = False,
 ) -> None:
     """Run seeds until the time is up or the process is interrupted. Print each violation with the command that
     replays it, and a summary at the end.
     """
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     request = Request(
-        faults=faults, workload=workload, seconds=seconds, parts=parts, real_periods=real_periods
+        faults=faults,
+        workload=workload,
+        seconds=seconds,
+        parts=parts,
+        real_periods=real_periods,
+        has_standby=standby,
     )
     deadline = time.monotonic() + minutes * 60
     goal = f"{minutes:g} minutes"

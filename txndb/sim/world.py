@@ -174,6 +174,7 @@ class World:
             self.loop.problems.append,
             options,
         )
+        self._standby_hosts = self.operator.standby.hosts if self.operator.standby else []
         self.churn = Churn(self.hosts, self._schedules[2], self.trace, self._add_host)
         self._many_ranges: ManyRanges | None = None
         if options.many_ranges is not None:
@@ -249,6 +250,7 @@ class World:
                 scaled(self.options.seed, self.options.stresses),
                 charging(self._many_ranges.costs) if self._many_ranges else nullcontext(),
                 reporting_logged_errors(self.hosts, self.loop.problems.append),
+                reporting_logged_errors(self._standby_hosts, self.loop.problems.append),
             ):
                 self._drive(self._run_phases())
         except ViolationError as error:
@@ -322,9 +324,10 @@ class World:
         for task in (*self._traffic.tasks, *self._tasks):
             if task.done():
                 task.result()
-        for host in self.hosts:
+        for host in (*self.hosts, *self._standby_hosts):
             if host.ready and host.core is not None and host.incarnation is not None:
                 host.incarnation.context.copy().run(host.core.validate)
+        for host in self.hosts:
             if wrong := self._raft_watch.look(host):
                 raise ViolationError(wrong)
         if wrong := self._raft_watch.compare_leases(self.hosts) or version_ahead(self.hosts):

@@ -91,6 +91,10 @@ class WorldOptions(msgspec.Struct, frozen=True):
     """The clients' value of `txndb.reader_yield_after`."""
     subscribes: bool = False
     """Whether one more database subscribes to another."""
+    has_standby: bool = False
+    """Whether a second cluster follows continuous backups (`txndb.sim.standby`)."""
+    standby_ending: str = ""
+    """The name of the `Ending` of that standby, or "" to draw one."""
     streams: bool = False
     """Whether a second bank runs beside the workload, and is rebuilt from a replication slot."""
     operations: int = 0

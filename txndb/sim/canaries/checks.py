@@ -34,6 +34,7 @@ CHECK_MESSAGES: Final = (
     ("replicas of range", "replica comparison"),
     ("is suspected of a silence", "invariant of the failure detector"),
     ("still suspects", "end of false suspicions"),
+    ("standby: ", "the comparison of two sites"),
     ("timeout (", "progress"),
     ("failed although all faults had been repaired", "progress"),
     ("subscription: ", "the reader of a subscriber"),

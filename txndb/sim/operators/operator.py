@@ -13,6 +13,7 @@
 - It hash-shards indexes (`txndb.sim.operators.sharding`), and starts jobs whose nodes fail
   (`txndb.sim.operators.jobs`).
 - It disrupts the node that runs a job of pg_cron (`txndb.sim.operators.cron_jobs`).
+- It runs a second cluster as a standby, and promotes it (`txndb.sim.standby`).
 
 It has its own schedule, so that a seed injects the same faults with or without it.
 """
@@ -56,6 +57,7 @@ from txndb.sim.options import (
     MISTAKE,
     REFERENCE,
     SHARD,
+    STANDBY,
     STREAM,
     SUBSCRIPTION,
     TEMPLATE,
@@ -63,6 +65,7 @@ from txndb.sim.options import (
 )
 from txndb.sim.schedule import Schedule
 from txndb.sim.seeds import derive
+from txndb.sim.standby.actor import StandbyActor
 from txndb.sim.trace import Trace
 from txndb.workloads import Workload
 
@@ -97,6 +100,7 @@ class Operator:
             StreamActor(hosts, derive(options.seed, STREAM), trace, problem) if options.streams else None
         )
         self._subscriber = Subscriber(hosts, derive(options.seed, SUBSCRIPTION), trace, problem)
+        self.standby = StandbyActor(hosts, options, problem) if options.has_standby else None
         self._hosts = hosts
         self._options = options
         self._sharder = Sharder(client, SHARD_CLIENT, trace, problem)
@@ -166,6 +170,8 @@ class Operator:
         # This comes last, so that its tables are not put into the group.
         if REFERENCE in self._options.database_kinds:
             await self._references.set_up(client)
+        if self.standby is not None:
+            await self.standby.set_up()
 
     async def run(self) -> None:
         """Start actions on schedule until cancelled. An action is skipped if the previous one of its kind is still
@@ -175,6 +181,8 @@ class Operator:
             self._busy[f"{STREAM} {number}"] = asyncio.get_running_loop().create_task(work)
         for number, work in enumerate(self._subscriber.activities() if self._options.subscribes else ()):
             self._busy[f"{SUBSCRIPTION} {number}"] = asyncio.get_running_loop().create_task(work)
+        for number, work in enumerate(self.standby.activities() if self.standby else ()):
+            self._busy[f"{STANDBY} {number}"] = asyncio.get_running_loop().create_task(work)
         try:
             while True:
                 act = await self._schedule.next()
@@ -198,6 +206,8 @@ class Operator:
 
     async def settle(self) -> None:
         """Check and end the work that would keep the healed cluster from coming to rest."""
+        if self.standby is not None:
+            await self.standby.settle()
         if self._options.subscribes:
             await self._subscriber.check_and_drop()
         if CRON in self._options.database_kinds:
