@@ -32,6 +32,7 @@ from txndb.server.cli import fail, require_node_platform
 )
 @click.option("--analytics", is_flag=True, help="Instead, show a live report from columnar copies.")
 @click.option("--regions", is_flag=True, help="Instead, run three distant regions and lose one of them.")
+@click.option("--standby", is_flag=True, help="Instead, lose the whole cluster, and promote a standby.")
 @click.option("--secure", is_flag=True, help="Use TLS and require logins on all connections.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object and nothing else.")
 @click.option("-e", "execute", metavar="SQL", help="Run SQL on the cluster afterwards, instead of the shell.")
@@ -47,6 +48,7 @@ def demo(
     grow: bool,
     analytics: bool,
     regions: bool,
+    standby: bool,
 ) -> None:
     """Run bank transfers on a local cluster, kill its leader, and check that no money is lost."""
     require_node_platform()
@@ -56,21 +58,22 @@ def demo(
     from txndb.server.main import explain
     from txndb.tools.demo_cli import run_demo
 
-    stories = [
-        name for name, on in (("--analytics", analytics), ("--grow", grow), ("--regions", regions)) if on
-    ]
+    scenarios = {"analytics": analytics, "grow": grow, "regions": regions, "standby": standby}
+    stories = [f"--{name}" for name, is_chosen in scenarios.items() if is_chosen]
     if len(stories) > 1:
         raise click.UsageError(f"{' and '.join(stories)} are different scenarios: choose one.")
     if (grow or regions) and (nodes != 3 or no_kill):
         raise click.UsageError(
             f"the {stories[0]} demo always starts three nodes and kills one: omit --nodes and --no-kill."
         )
+    if standby and no_kill:
+        raise click.UsageError("the --standby demo always kills the first cluster: omit --no-kill.")
     if regions and not platform.LINUX:
         fail("--regions needs Linux, where its proxy can tell which node has opened a connection", 1)
     if analytics and not is_installed():
         fail("--analytics needs columnar copies: pip install 'txndb[columns]'", 1)
     try:
-        ok = run_demo(ctx, nodes, seconds, not no_kill, as_json, execute, secure, grow, analytics, regions)
+        ok = run_demo(ctx, nodes, seconds, not no_kill, as_json, execute, secure, **scenarios)
     except TxndbError as e:
         fail(explain(e), 1)
     except Error as e:

@@ -22,6 +22,7 @@ import uuid
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -163,7 +164,7 @@ class Demo:
         """
         conn = await connect(self.cluster.nodes[0])
         async with conn:
-            await self._open_accounts(conn)
+            await open_accounts(conn, self._splits)
             if self._prepare is not None:
                 await self._prepare(self)
                 self._earlier_transfers = await scalar(conn, _LEDGER)
@@ -230,14 +231,6 @@ class Demo:
             survival=self._survival.result() if self.kill else None,
         )
 
-    async def _open_accounts(self, conn: Connection) -> None:
-        await conn.execute("CREATE TABLE accounts (id INT PRIMARY KEY, balance BIGINT NOT NULL)")
-        await conn.execute("CREATE TABLE transfers (id UUID PRIMARY KEY, source INT, target INT, amount INT)")
-        cuts = ", ".join(f"({cut})" for cut in self._splits)
-        await conn.execute(f"ALTER TABLE accounts SPLIT AT VALUES {cuts}")
-        rows = [f"{i}\t{BALANCE}\n".encode() for i in range(ACCOUNTS)]
-        await conn.copy_in("COPY accounts (id, balance) FROM STDIN", rows)
-
     async def _client(self, number: int) -> None:
         """Run one client's transfers until the demo ends. After a lost connection, continue on the next node."""
         gateway = number
@@ -261,20 +254,11 @@ class Demo:
 
     async def _transfer(self, conn: Connection, client: int) -> None:
         """Run one transfer, retrying until it commits, the time is over or the connection is lost."""
-        source, target = self._rand.sample(range(ACCOUNTS), 2)
-        amount = self._rand.randint(1, 9)
         name = uuid.uuid4()
         committing = False
         while self.elapsed_s < self.seconds:
             try:
-                await conn.execute("BEGIN")
-                move = "UPDATE accounts SET balance = balance + %s WHERE id = %s"
-                await conn.execute(move, (-amount, source))
-                self._survival.on_lock(client)
-                await conn.execute(move, (amount, target))
-                await conn.execute(
-                    "INSERT INTO transfers VALUES (%s, %s, %s, %s)", (name, source, target, amount)
-                )
+                await begin_transfer(conn, name, self._rand, partial(self._survival.on_lock, client))
                 committing = True
                 await conn.execute("COMMIT")
                 self.tally.committed()
@@ -356,6 +340,29 @@ class Demo:
 async def connect(node: LocalNode) -> Connection:
     """Connect to one node."""
     return await aio.connect(node.url_with(connect_timeout="5", libpq_env="0"), autocommit=True)
+
+
+async def open_accounts(conn: Connection, splits: Sequence[int] = SPLITS) -> None:
+    await conn.execute("CREATE TABLE accounts (id INT PRIMARY KEY, balance BIGINT NOT NULL)")
+    await conn.execute("CREATE TABLE transfers (id UUID PRIMARY KEY, source INT, target INT, amount INT)")
+    cuts = ", ".join(f"({cut})" for cut in splits)
+    await conn.execute(f"ALTER TABLE accounts SPLIT AT VALUES {cuts}")
+    rows = [f"{i}\t{BALANCE}\n".encode() for i in range(ACCOUNTS)]
+    await conn.copy_in("COPY accounts (id, balance) FROM STDIN", rows)
+
+
+async def begin_transfer(
+    conn: Connection, name: uuid.UUID, rand: random.Random, on_lock: Callable[[], None] = lambda: None
+) -> None:
+    """Run a transfer between two random accounts up to its COMMIT. `on_lock` is called once it holds a lock."""
+    source, target = rand.sample(range(ACCOUNTS), 2)
+    amount = rand.randint(1, 9)
+    move = "UPDATE accounts SET balance = balance + %s WHERE id = %s"
+    await conn.execute("BEGIN")
+    await conn.execute(move, (-amount, source))
+    on_lock()
+    await conn.execute(move, (amount, target))
+    await conn.execute("INSERT INTO transfers VALUES (%s, %s, %s, %s)", (name, source, target, amount))
 
 
 async def scalar(conn: Connection, query: str) -> int:

@@ -8,6 +8,7 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -32,6 +33,7 @@ def run_demo(
     grow: bool = False,
     analytics: bool = False,
     regions: bool = False,
+    standby: bool = False,
 ) -> bool:
     """Run the command `demo`, and return whether its checks passed."""
     from txndb.tools.keyring import Keyring
@@ -49,17 +51,22 @@ def run_demo(
             if regions
             else LocalCluster(directory, nodes, keyring=keyring)
         )
-        with cluster:
-            if regions:
-                result = _regions(cluster, seconds, as_json)
-            elif analytics:
-                result = _analytics(cluster, seconds, as_json)
-            elif grow:
-                result = _grow(cluster, as_json)
+        with cluster, ExitStack() as stack:
+            if standby:
+                second = stack.enter_context(LocalCluster(directory / "standby", nodes, keyring=keyring))
+                ok = _lose_site(cluster, second, seconds, as_json)
+                cluster = second
             else:
-                result = _run(cluster, seconds, kill and nodes > 1, as_json)
-            _report(result, as_json, killed_leader=not (grow or regions))
-            ok = result.ok
+                if regions:
+                    result = _regions(cluster, seconds, as_json)
+                elif analytics:
+                    result = _analytics(cluster, seconds, as_json)
+                elif grow:
+                    result = _grow(cluster, as_json)
+                else:
+                    result = _run(cluster, seconds, kill and nodes > 1, as_json)
+                _report(result, as_json, killed_leader=not (grow or regions))
+                ok = result.ok
             if not as_json:
                 gateway = next(node for node in cluster.nodes if node.is_running)
                 _run_sql_or_shell(ctx, gateway.url, execute)
@@ -112,6 +119,20 @@ def _regions(cluster: LocalCluster, seconds: float, as_json: bool) -> DemoResult
     return msgspec.structs.replace(result, regions=story.results())
 
 
+def _lose_site(first: LocalCluster, second: LocalCluster, seconds: float, as_json: bool) -> bool:
+    from txndb.tools.site_loss import TwoSites, describe
+
+    sites = TwoSites(
+        first, second, str(first.directory / "backups"), tell=(lambda _: None) if as_json else click.echo
+    )
+    result = asyncio.run(sites.run(seconds))
+    if as_json:
+        click.echo(msgspec.json.encode(result).decode())
+    else:
+        _print_lines(describe(result), ok=result.ok)
+    return result.ok
+
+
 def _run_with_picture(run: Demo, picture: Callable[[Demo], RenderableType], as_json: bool) -> DemoResult:
     from rich.live import Live
 
@@ -156,9 +177,13 @@ def _report(result: DemoResult, as_json: bool, *, killed_leader: bool) -> None:
         click.echo(
             f"Node {result.killed_node}, the leader, was killed with SIGKILL half-way and started again."
         )
-    for name, value in describe(result):
+    _print_lines(describe(result), ok=result.ok)
+
+
+def _print_lines(lines: list[tuple[str, str]], *, ok: bool) -> None:
+    for name, value in lines:
         click.echo(f"  {name:<30} {value}")
-    click.secho("ok" if result.ok else "NOT OK", fg="green" if result.ok else "red", bold=True)
+    click.secho("ok" if ok else "NOT OK", fg="green" if ok else "red", bold=True)
 
 
 def _run_sql_or_shell(ctx: click.Context, url: str, execute: str | None) -> None:
