@@ -29,9 +29,11 @@ LATE_INGEST_SHARE: Final = 0.3
 LATE_INGEST_S_MAX: Final = 8.0
 
 
-def second_site(first: Machinery, machines: int, buckets: dict[str, Bucket]) -> list[SimHost]:
+def second_site(
+    first: Machinery, machines: int, buckets: dict[str, Bucket], number: int = 2
+) -> list[SimHost]:
     """Return the machines of a new cluster that shares only its event loop and `buckets` with another."""
-    seed = derive(first.seed, "second site").randrange(1 << 32)
+    seed = derive(first.seed, "site", number).randrange(1 << 32)
     network = Network(first.loop, derive(seed, "network"), NetworkOptions(), first.trace)
     own = {"moments": Moments(), "sockets": Sockets(), "added": [], "promises": None, "is_aged": False}
     return replace(first, network=network, seed=seed, machines=machines, buckets=buckets, **own).hosts()
@@ -87,7 +89,9 @@ class Supervisor:
             host.on_ready = self._repeat_ingests
 
     def _on_fatal(self, host: SimHost, error: BaseException) -> None:
-        if isinstance(error, OSError | DiskFullError | UnavailableError) or isinstance(error.__cause__, OSError):
+        if isinstance(error, OSError | DiskFullError | UnavailableError) or isinstance(
+            error.__cause__, OSError
+        ):
             host.shared.network.later(RESTART_US, Scene.start, host)
         else:
             self._problem(f"standby: n{host.machine} stopped itself: {error}\n{stack_of(error)}")
