@@ -11,6 +11,7 @@ from tests.support.standby import PROMOTE, code_of, notices_of
 from txndb.exceptions import TxndbError
 from txndb.ranges import api
 from txndb.sim.machine.disk import FREE_BYTES
+from txndb.sql.backup.archive import BackupWriter
 from txndb.sql.backup.history import record_recovery
 from txndb.sql.catalog.store import garbage_span
 from txndb.txn.run import run
@@ -203,8 +204,13 @@ def test_wrong_key_is_refused_at_once_and_a_file_of_another_key_later():
 
 def test_backup_of_a_later_cluster_version_waits_for_the_upgrade(monkeypatch):
     standby = following_by_hand()
-    monkeypatch.setattr(type(standby.node(1)), "version_in_use", property(lambda node: 23 + (node is source)))
-    source = standby.first.node(1)
+    write = BackupWriter.write_manifest
+
+    async def write_of_later_release(writer):
+        writer._backup.cluster_version += 1
+        await write(writer)
+
+    monkeypatch.setattr(BackupWriter, "write_manifest", write_of_later_release)
     standby.first.at(1, "UPDATE t SET v = 9", INCREMENT)
     assert "Upgrade the standby" in standby.until(lambda state: state.problem).problem.hint
     assert standby.at(1, ROWS) == [(1, 1), (2, 2)]

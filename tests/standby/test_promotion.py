@@ -137,8 +137,7 @@ def test_planned_switch_and_the_way_back_lose_nothing():
     second.files.clear()
     second.at(1, "INSERT INTO t (v) VALUES (4)", SCHEDULE)
     rebuilt = SecondSite(first)
-    rebuilt._until(lambda: any(name.endswith(".manifest") for name in rebuilt.files))
-    rebuilt.at(1, FOLLOW)
+    rebuilt.follow_schedule()
     second.at(3, "INSERT INTO t (v) VALUES (5)", DEMOTE)
     assert rebuilt.at(1, PROMOTE)[0][1] is True
     assert rebuilt.at(1, "INSERT INTO t (v) VALUES (6)", "SELECT array_agg(v ORDER BY k)::text FROM t") == [
@@ -148,7 +147,7 @@ def test_planned_switch_and_the_way_back_lose_nothing():
 
 def test_promotion_lists_what_does_not_run_here():
     standby = following_by_hand(
-        "CREATE SUBSCRIPTION feed CONNECTION 'host=nowhere' PUBLICATION p WITH (connect = false)",
+        "CREATE SUBSCRIPTION feed CONNECTION 'host=nowhere user=u' PUBLICATION p WITH (connect = false)",
         "CREATE EXTENSION pg_cron",
         "CREATE TABLE paid (k int)",
     )
@@ -183,7 +182,7 @@ def test_promotion_can_advance_the_sequences():
     for options, code in (
         ("advance_sequences", "22023"),
         ("advance_sequences = 'many'", "22023"),
-        ("advance_sequences = 99999999999999999999", "42601"),
+        ("advance_sequences = 99999999999999999999", "22023"),
         ("force = 'yes'", "42601"),
         ("force, force", "42601"),
         ("quickly", "42601"),

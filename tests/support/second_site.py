@@ -46,6 +46,11 @@ class SecondSite(LeaseWorld):
             self.wait(0.1)
         raise AssertionError(f"the standby's state is still {state}")
 
+    def follow_schedule(self) -> None:
+        """Follow a continuous schedule once it has finished its first full backup."""
+        self._until(lambda: any(name.endswith("/done") for name in self.files))
+        self.at(1, FOLLOW)
+
     def catch_up(self) -> None:
         """Wait until the standby has all commits of a first site that takes continuous backups."""
         wanted_ts = self.first.node(1).snapshot().fix()
@@ -91,6 +96,5 @@ def following_by_hand(*statements: str, nodes: int = 1) -> SecondSite:
 def following(*statements: str, nodes: int = 1) -> SecondSite:
     """Return a standby of a `bank` with a continuous schedule."""
     standby = SecondSite(bank(*statements, SCHEDULE), nodes)
-    standby._until(lambda: any(name.endswith(".manifest") for name in standby.files))
-    standby.at(1, FOLLOW)
+    standby.follow_schedule()
     return standby

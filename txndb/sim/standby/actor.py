@@ -4,8 +4,8 @@
 2. Positions never go back, and the standby accepts no write.
 3. The run ends with a forced or a plain promotion at a random moment, or with a planned switch. A plain promotion
    reaches all that the location had when it began, and a planned switch loses nothing.
-4. The promoted cluster fills new tables and collects garbage while late ingests arrive. Its copied data must still equal
-   the source at the reported time, and pass INSPECT.
+4. The promoted cluster fills new tables and collects garbage while late ingests arrive. Its copied data must still
+   equal the source at the reported time, and pass INSPECT.
 
 The source keeps its versions from the last position that was compared, so that it can serve as the reference.
 """
@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from txndb.exceptions import TxndbError
 from txndb.exceptions.sqlstate import SqlState
-from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp, physical_us
+from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sim.clients import ConnectionLostError, SimConnection
 from txndb.sim.machine.host import SimHost
 from txndb.sim.nemesis import Nemesis
@@ -33,7 +33,8 @@ from txndb.sim.seeds import derive
 from txndb.sim.standby.changes import DATABASE, SET_UP, draw_change, draw_transfer
 from txndb.sim.standby.comparison import read_as_client, read_stored, stored_difference
 from txndb.sim.standby.site import LATE_INGEST_S_MAX, FaultyBucket, Supervisor, second_site
-from txndb.sql.backup.archive import MANIFEST, name_prefix
+from txndb.sql.backup.archive import MANIFEST
+from txndb.sql.backup.links import name_prefix
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, set_hold
 from txndb.sql.ddl.index_data.garbage import collect_garbage
 from txndb.sql.jobs.standby_state import StandbyState, read_standby_state
@@ -74,7 +75,7 @@ class StandbyActor:
     def __init__(self, first: list[SimHost], options: WorldOptions, problem: Callable[[str], None]) -> None:
         shared = first[0].shared
         self._rng = rng = derive(options.seed, "standby")
-        self._problem = lambda text: problem(f"standby: {text}")
+        self._problem: Callable[[str], None] = lambda text: problem(f"standby: {text}")
         self._counts = shared.trace.counts
         self._files: dict[str, bytes] = {}
         self._buckets = FaultyBucket(LOCATION, self._files), FaultyBucket(LOCATION, self._files)
@@ -84,7 +85,9 @@ class StandbyActor:
         self._supervisor = Supervisor(self.hosts, derive(options.seed, "late ingests"), problem)
         own = replace(options, fault_lasts_us=rng.choice((500_000, 2_500_000)), schedule=None)
         self._scene = Scene(shared.loop, self.hosts, self.hosts[0].shared.network, own, rng)
-        self._nemesis = Nemesis(self._scene, Schedule(shared.loop, own, "second site", FAULT_KINDS, 2_000_000))
+        self._nemesis = Nemesis(
+            self._scene, Schedule(shared.loop, own, "second site", FAULT_KINDS, 2_000_000)
+        )
         self._has_faults = options.has_faults
         self._ending = Ending[options.standby_ending] if options.standby_ending else rng.choice(list(Ending))
         self._promotes_after_s = rng.random() * 1.5 * options.seconds
@@ -98,8 +101,8 @@ class StandbyActor:
     async def set_up(self) -> None:
         for host in self.hosts:
             host.start()
-            while not host.ready:
-                await asyncio.sleep(0.02)
+            await self._supervisor.has_started.wait()
+            self._supervisor.has_started.clear()
         await self._run(self._first, [f"CREATE DATABASE {DATABASE}"], "defaultdb")
         await self._run(self._first, SET_UP)
         await self._hold_versions(Timestamp(1))
@@ -109,10 +112,8 @@ class StandbyActor:
             "RECURRING '1 second' FULL BACKUP '* * * * *' WITH SCHEDULE OPTIONS retention = '15 minutes'"
         )
         await self._run(self._first, [schedule])
-        while not self._latest_name():
-            await asyncio.sleep(0.1)
         follow = f"RESTORE FROM LATEST IN '{LOCATION}' WITH follow, detached{encryption}"
-        await self._run(self.hosts, [follow], "defaultdb")
+        await self._persist("begin to follow", lambda: self._run(self.hosts, [follow], "defaultdb"))
 
     def activities(self) -> list[Coroutine[Any, Any, None]]:
         """Return the work that runs during the faults, until it is cancelled."""
@@ -135,10 +136,14 @@ class StandbyActor:
             wanted_ts = await self._persist("read the source's time", self._source_time)
             await self._persist("catch up", lambda: self._require_position(wanted_ts))
             await self._persist("be compared", self._compare)
-            await (self._switch() if self._ending is Ending.PLANNED else self._persist("promote", self._promote))
+            await (
+                self._switch() if self._ending is Ending.PLANNED else self._persist("promote", self._promote)
+            )
         await self._persist("be used after its promotion", self._use_promoted)
         await self._persist("be compared after its promotion", self._check_promoted)
-        await self._persist("stop the backups", lambda: self._run(self._first, ["DROP SCHEDULE IF EXISTS continuous"]))
+        await self._persist(
+            "stop the backups", lambda: self._run(self._first, ["DROP SCHEDULE IF EXISTS continuous"])
+        )
         await self._persist("release its versions", lambda: self._hold_versions(None))
         for host in self.hosts:
             host.lost = True
@@ -153,7 +158,9 @@ class StandbyActor:
         if not (await self._read_state()).position:
             return
         async with self._connected(self.hosts) as standby:
-            await standby.execute("BEGIN" if is_recent else "BEGIN AS OF SYSTEM TIME follower_read_timestamp()")
+            await standby.execute(
+                "BEGIN" if is_recent else "BEGIN AS OF SYSTEM TIME follower_read_timestamp()"
+            )
             await standby.execute(f"SET LOCAL txndb.columnar = {self._rng.choice(('on', 'off'))}")
             at = await standby.run(_snapshot_of_transaction)
             if at is None:
@@ -172,14 +179,18 @@ class StandbyActor:
             expected = await read_as_client(source)
         for query in expected:
             if seen.get(query) != expected[query]:
-                self._problem(f"at {state.position}, {query} returns {seen.get(query)} instead of {expected[query]}")
+                self._problem(
+                    f"at {state.position}, {query} returns {seen.get(query)} instead of {expected[query]}"
+                )
         self._counts["standby_compared"] += 1
         if not is_recent:
             await self._hold_versions(Timestamp(state.position))
 
     async def _compare_stored(self, at: Timestamp | None, state: StandbyState, source_ts: int = 0) -> None:
         source_ts = source_ts or state.position
-        found = await self._call(self.hosts, lambda one: read_stored(one.services.kv, at, has_temporary=False))
+        found = await self._call(
+            self.hosts, lambda one: read_stored(one.services.kv, at, has_temporary=False)
+        )
         expected = await self._call(
             self._first, lambda one: read_stored(one.services.kv, Timestamp(source_ts), has_temporary=True)
         )
@@ -229,7 +240,9 @@ class StandbyActor:
     async def _switch(self) -> None:
         """Demote the source while its clients write, promote the standby, and let the source write again."""
         writers = [
-            asyncio.create_task(self._repeat(0.01, lambda: self._run(self._first, draw_transfer(self._rng), idle_s=1.0)))
+            asyncio.create_task(
+                self._repeat(0.01, lambda: self._run(self._first, draw_transfer(self._rng), idle_s=1.0))
+            )
             for _ in range(3)
         ]
         try:
@@ -255,7 +268,9 @@ class StandbyActor:
         await self._run(self.hosts, [fill, f"CREATE INDEX ON {name} (id)"])
         await asyncio.sleep(LATE_INGEST_S_MAX)
         await self._call(self.hosts, lambda session: collect_garbage(session.services.kv))
-        rows = await self._run(self.hosts, [f"SELECT count(*), count(*) FILTER (WHERE note LIKE 'y%') FROM {name}"])
+        rows = await self._run(
+            self.hosts, [f"SELECT count(*), count(*) FILTER (WHERE note LIKE 'y%') FROM {name}"]
+        )
         if rows != [(80, 80)]:
             self._problem(f"a table that was filled after the promotion has the counts {rows}")
 
@@ -267,7 +282,9 @@ class StandbyActor:
         if self._ending is Ending.PLAIN and reached < self._required_name[: len(reached)]:
             self._problem(f"a plain promotion has stopped at {reached}, before backup {self._required_name}")
         await self._compare_stored(None, state)
-        for (database,) in await self._run(self.hosts, ["SELECT datname FROM pg_database WHERE NOT datistemplate"]):
+        for (database,) in await self._run(
+            self.hosts, ["SELECT datname FROM pg_database WHERE NOT datistemplate"]
+        ):
             if rows := await self._run(self.hosts, ["INSPECT DATABASE"], database):
                 self._problem(f"the promoted database {database} is damaged: {rows[0]}")
         self._counts["standby_promoted"] += 1
@@ -279,7 +296,9 @@ class StandbyActor:
 
     async def _disturb_location(self) -> None:
         bucket = self._rng.choice(self._buckets)
-        kind = self._rng.choice(("is down", "loses answers" if bucket is self._buckets[0] else "damages a file"))
+        kind = self._rng.choice(
+            ("is down", "loses answers" if bucket is self._buckets[0] else "damages a file")
+        )
         self._scene.note(f"the location {kind} for site {self._buckets.index(bucket) + 1}")
         bucket.is_down = kind == "is down"
         bucket.loses_answers = kind == "loses answers"
@@ -321,7 +340,9 @@ class StandbyActor:
             self._problem(f"a statement has failed with an internal error: {error}")
 
     @asynccontextmanager
-    async def _connected(self, hosts: list[SimHost], database: str = DATABASE) -> AsyncIterator[SimConnection]:
+    async def _connected(
+        self, hosts: list[SimHost], database: str = DATABASE
+    ) -> AsyncIterator[SimConnection]:
         ready = [host for host in hosts if host.ready]
         if not ready:
             raise ConnectionLostError("no node is ready")
@@ -348,7 +369,9 @@ class StandbyActor:
             return await connection.run(work)
 
     async def _read_state(self) -> StandbyState:
-        state = await self._call(self.hosts, lambda session: read_standby_state(session.services.kv.snapshot()))
+        state = await self._call(
+            self.hosts, lambda session: read_standby_state(session.services.kv.snapshot())
+        )
         assert state is not None
         if state.problem is not None and state.problem.code == SqlState.INTERNAL_ERROR:
             self._problem(f"its job has failed with {state.problem}")

@@ -82,11 +82,16 @@ class Supervisor:
     def __init__(self, hosts: list[SimHost], rng: Random, problem: Callable[[str], None]) -> None:
         self._rng = rng
         self._problem = problem
+        self.has_started = asyncio.Event()
         self.has_ingested = asyncio.Event()
         """It is set whenever a node sends an ingest, which means that a step is unfinished."""
         for host in hosts:
             host.on_fatal = self._on_fatal
-            host.on_ready = self._repeat_ingests
+            host.on_ready = self._on_ready
+
+    def _on_ready(self, host: SimHost) -> None:
+        self._repeat_ingests(host)
+        self.has_started.set()
 
     def _on_fatal(self, host: SimHost, error: BaseException) -> None:
         if isinstance(error, OSError | DiskFullError | UnavailableError) or isinstance(
