@@ -193,7 +193,7 @@ async def control_schedule(
     tag = f"{node.verb} SCHEDULE"
     require_writable(session, tag)
 
-    async def change(txn: Txn) -> bool:
+    async def change(txn: Txn) -> list[Schedule]:
         found = [one for one in await read_schedules(txn) if node.schedule in (one.id, one.label)]
         for schedule in found:
             if schedule.is_continuous and node.verb != "RESUME":
@@ -207,9 +207,13 @@ async def control_schedule(
                 schedule.next_run_us = now_us if schedule.is_continuous else schedule.next_run_after(now_us)
                 put_schedule(txn, schedule)
         await txn.commit()
-        return bool(found)
+        return found
 
-    if not await run(services.kv, change):
+    changed = await run(services.kv, change)
+    for schedule in changed:
+        if schedule.is_continuous and node.verb != "RESUME":
+            services.jobs.restart(schedule.last_job_id)
+    if not changed:
         if not node.if_exists:
             raise sql_error(SqlState.UNDEFINED_OBJECT, f'schedule "{node.schedule}" does not exist')
         session.notice(
