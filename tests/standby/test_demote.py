@@ -73,8 +73,8 @@ def test_demotion_can_be_repeated_and_says_what_to_do_next():
     world = leased()
     connection = world.connect(1)
     world.execute(connection, DEMOTE)
-    assert [notice.severity for notice in notices_of(connection)] == ["NOTICE", "WARNING"]
-    world.execute(connection, "CREATE SCHEDULE s FOR BACKUP INTO 'b' RECURRING '@daily'", DEMOTE)
+    assert [notice.severity for notice in notices_of(connection)] == ["WARNING"]
+    world.execute(connection, "CREATE SCHEDULE s FOR BACKUP INTO 'b' RECURRING '1 second'", DEMOTE)
     assert [notice.severity for notice in notices_of(connection)] == ["NOTICE"]
 
 

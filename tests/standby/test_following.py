@@ -81,6 +81,15 @@ def test_steps_do_the_local_work_that_backups_omit():
     assert standby.at(1, counts) == [(5, 1, 1)]
 
 
+def test_cached_reference_table_follows_each_change():
+    standby = following_by_hand("CREATE TABLE rates (k int PRIMARY KEY, v int) TABLESPACE txndb_reference")
+    for value in range(3):
+        standby.first.at(1, f"INSERT INTO rates VALUES (1, 0) ON CONFLICT (k) DO UPDATE SET v = {value}")
+        standby.apply_increment()
+        assert standby.at(1, "SELECT v FROM rates WHERE k = 1") == [(value,)]
+    assert standby.difference() == ""
+
+
 def test_open_report_keeps_its_snapshot_and_delays_no_step():
     standby = following_by_hand(nodes=3)
     report = standby.connect(2)

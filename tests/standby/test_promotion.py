@@ -230,3 +230,17 @@ def test_pg_promote_need_not_wait():
     assert standby.at(1, "SELECT pg_promote(false)") == [(True,)]
     standby.until(lambda state: state.promoted_us)
     assert standby.at(1, "UPDATE t SET v = 0", "SELECT sum(v) FROM t") == [(0,)]
+
+
+def test_demotion_fails_while_its_last_increment_cannot_be_written():
+    standby = following()
+    first = standby.first
+    first_bucket = first.hosts[0].shared.buckets["b"]
+    first_bucket.is_down = True
+    with pytest.raises(TxndbError, match="cannot write its last increment"):
+        first.at(1, "UPDATE t SET v = 9", DEMOTE)
+    first_bucket.heal()
+    first.wait(10)
+    first.at(1, DEMOTE)
+    assert standby.at(1, PROMOTE)[0][1] is True
+    assert standby.difference() == ""

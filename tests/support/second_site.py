@@ -22,7 +22,7 @@ class SecondSite(LeaseWorld):
         self.first = first
         self.loop = first.loop
         shared = first.hosts[0].shared
-        self.files = shared.buckets.setdefault("b", FaultyBucket("b", {})).files
+        self.files = shared.buckets["b"].files
         self.bucket = FaultyBucket("b", self.files)
         first.site_count = getattr(first, "site_count", 1) + 1
         self.hosts = second_site(shared, nodes, {"b": self.bucket}, first.site_count)
@@ -80,6 +80,7 @@ def _read(world: LeaseWorld, work: Any) -> Any:
 def bank(*statements: str, nodes: int = 1) -> LeaseWorld:
     """Return a first site with the table `t`, after running further statements."""
     first = LeaseWorld(started=nodes, machines=nodes)
+    first.hosts[0].shared.buckets["b"] = FaultyBucket("b", {})
     first.at(
         1, "CREATE TABLE t (k serial PRIMARY KEY, v int)", "INSERT INTO t (v) VALUES (1), (2)", *statements
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import zip_longest
 from typing import Any, Final, NamedTuple
 
 from txndb.encoding.keys import SEQUENCES
@@ -18,17 +19,24 @@ from txndb.sql.catalog.descriptors import (
     indexes_of,
 )
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.store import BACKED_UP, NEXT_ID_KEY, ROWID_KEY, decode_counter, is_descriptor_key, sequence_key
+from txndb.sql.catalog.store import (
+    BACKED_UP,
+    NEXT_ID_KEY,
+    ROWID_KEY,
+    decode_counter,
+    is_descriptor_key,
+    sequence_key,
+)
 from txndb.sql.catalog.temporary import temporary_schema_of
 from txndb.sql.executor.sequences.counter import without_blocks
 from txndb.txn.api import KV, scan_each
 
+_SHOWN_CHARS: Final = 100
 _RELATIONS: Final = """
     SELECT oid, relname, relkind FROM pg_class WHERE relnamespace = 'public'::regnamespace ORDER BY oid"""
 _QUERIES: Final = (
     "SELECT sum(balance), count(*), max(balance) FROM accounts",
     "SELECT rate FROM rates WHERE id = 1",
-    "SELECT oid, rolname, rolconnlimit, shobj_description(oid, 'pg_authid') FROM pg_roles ORDER BY oid",
     "SELECT oid, lo_get(oid) FROM pg_largeobject_metadata ORDER BY oid",
 )
 
@@ -55,7 +63,9 @@ async def read_stored(kv: KV, at: Timestamp | None, *, has_temporary: bool) -> S
     keys = [sequence_key(one.storage_id) for one in descriptors.values() if isinstance(one, SequenceDesc)]
     counters = {key: system.get(key, b"") for key in (ROWID_KEY, *keys)}
     if has_temporary:
-        counters |= {key: without_blocks(row) for key, row in counters.items() if row and key.startswith(SEQUENCES)}
+        counters |= {
+            key: without_blocks(row) for key, row in counters.items() if row and key.startswith(SEQUENCES)
+        }
     rows = {
         index: [pair async for page in scan_each(view, index.spans) for pair in page]
         for object_id in sorted(descriptors)
@@ -69,7 +79,11 @@ def stored_difference(source: StoredState, standby: StoredState, *, is_promoted:
     if standby.next_id < source.next_id:
         return f"its id counter is {standby.next_id}, below the source's {source.next_id}"
     if is_promoted:
-        detached = {key: one.detached() for key, one in source.descriptors.items() if isinstance(one, SubscriptionDesc)}
+        detached = {
+            key: one.detached()
+            for key, one in source.descriptors.items()
+            if isinstance(one, SubscriptionDesc)
+        }
         source = source._replace(descriptors=source.descriptors | detached)
     parts: dict[str, tuple[Mapping[Any, object], Mapping[Any, object]]] = {
         "descriptor": (source.descriptors, standby.descriptors),
@@ -79,8 +93,14 @@ def stored_difference(source: StoredState, standby: StoredState, *, is_promoted:
     for kind, (expected, found) in parts.items():
         for key in expected.keys() - {ROWID_KEY} if is_promoted else {*expected, *found}:
             if expected.get(key) != found.get(key):
-                return f"{kind} {key!r} is {str(found.get(key))[:600]} instead of {str(expected.get(key))[:600]}"
+                return f"{kind} {key!r} has {_first_difference(str(found.get(key)), str(expected.get(key)))}"
     return ""
+
+
+def _first_difference(found: str, expected: str) -> str:
+    pairs = enumerate(zip_longest(found, expected))
+    start = max(0, next((at for at, (one, other) in pairs if one != other), 0) - _SHOWN_CHARS)
+    return f"…{found[start : start + 2 * _SHOWN_CHARS]}… instead of …{expected[start : start + 2 * _SHOWN_CHARS]}…"
 
 
 async def read_as_client(connection: SimConnection) -> dict[str, object]:

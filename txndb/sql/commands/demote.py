@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from typing import Final
 
 from txndb.exceptions import sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.primitives.ids import Timestamp
+from txndb.primitives.ids import Timestamp, physical_us
 from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import StandbyDesc
 from txndb.sql.catalog.store import write_changes
 from txndb.sql.commands.jobs import require_writable
+from txndb.sql.jobs.records import JobRecord, Status, read_active
 from txndb.sql.jobs.schedules import Schedule, read_schedules
 from txndb.sql.parse.ast.cluster import DemoteCluster
 from txndb.sql.session.api import Result
@@ -22,6 +24,7 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 
 TAG: Final = "ALTER CLUSTER"
+POLL_S: Final = 0.05
 
 
 async def demote_cluster(
@@ -46,26 +49,45 @@ async def demote_cluster(
     # As the oldest transaction, it cannot be aborted by the retries of the writers that it ends.
     session.transactions.inherited_age = (Timestamp(1), session.process_id.to_bytes(8, "big"))
     await session.transactions.on_standby(mark)
-    await _advise(session)
+    await _await_last_increments(session)
     return Result(TAG)
 
 
-async def _advise(session: Session) -> None:
-    session.notice(
-        "NOTICE",
-        SqlState.SUCCESSFUL_COMPLETION,
-        "the cluster is demoted, and accepts no writes",
-        "Run ALTER CLUSTER PROMOTE on the standby once its txndb_internal.standby shows is_complete, "
-        "or here to accept writes again.",
-    )
-    if not any(map(_backs_up_cluster, await read_schedules(session.services.kv.snapshot()))):
-        session.notice(
-            "WARNING",
-            SqlState.WARNING,
-            "no active schedule backs up the whole cluster, so the last commits do not reach a standby",
-            "Resume the schedule, or run BACKUP INTO LATEST IN the location that the standby follows.",
+async def _await_last_increments(session: Session) -> None:
+    """Wait until the continuous schedules have written their last increments, so that a promotion may follow."""
+    kv = session.services.kv
+    demoted_us = physical_us(kv.snapshot().fix()) - kv.clock.time.offset_us
+    patient_until_us = session.services.monotonic_us() + kv.limits.job_claim_us
+    while True:
+        snapshot = kv.snapshot()
+        continuous = list(filter(_is_running_continuously, await read_schedules(snapshot)))
+        jobs = [await read_active(snapshot, schedule.last_job_id) for schedule in continuous]
+        behind = [job for job in jobs if job is None or job.backed_up_us < demoted_us]
+        if not behind:
+            break
+        if session.services.monotonic_us() > patient_until_us:
+            for job in filter(None, behind):
+                _require_progress(job)
+        await asyncio.sleep(POLL_S)
+    if continuous:
+        message = "the cluster is demoted, and its last increment is written"
+        hint = "Run ALTER CLUSTER PROMOTE on the standby, or here to accept writes again."
+        session.notice("NOTICE", SqlState.SUCCESSFUL_COMPLETION, message, hint)
+    else:
+        message = "the cluster is demoted, but no continuous schedule takes its last commits to a standby"
+        hint = "Resume the schedule, or run BACKUP INTO LATEST IN the location that the standby follows."
+        session.notice("WARNING", SqlState.WARNING, message, hint)
+
+
+def _is_running_continuously(schedule: Schedule) -> bool:
+    return schedule.is_continuous and not schedule.is_paused
+
+
+def _require_progress(job: JobRecord) -> None:
+    if job.error is not None or job.status is Status.PAUSED:
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            f"the cluster is demoted, but job {job.id} cannot write its last increment",
+            detail=job.error.message if job.error else "The job is paused.",
+            hint="A promotion of the standby would lose commits. Remove the cause, and run this statement again.",
         )
-
-
-def _backs_up_cluster(schedule: Schedule) -> bool:
-    return not schedule.is_paused and schedule.command.startswith("BACKUP INTO")

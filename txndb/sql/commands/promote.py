@@ -135,5 +135,11 @@ async def _promote_in_background(services: SqlServices) -> promotion.Promoted | 
 
 def promotion_function(services: SqlServices) -> CatalogFunction:
     return CatalogFunction(
-        "pg_promote", (BOOL, INT4), BOOL, partial(_pg_promote, services), volatility="v", optional=2
+        "pg_promote",
+        (BOOL, INT4),
+        BOOL,
+        partial(_pg_promote, services),
+        volatility="v",
+        optional=2,
+        parameters="wait=true wait_seconds=60",
     )

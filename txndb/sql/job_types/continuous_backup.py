@@ -208,6 +208,9 @@ class _ContinuousRun:
                     await self._confirm(sequence)
                 elif not await self._take_increment(archive, sequence):
                     continue
+                elif sequence.is_complete:
+                    self._note_progress(sequence)
+                    continue  # The confirmation stores that at once, because the demotion waits for it.
                 break
             except SnapshotTooOldError:
                 self._sequence = None

@@ -58,7 +58,8 @@ async def promote(services: SqlServices, *, is_forced: bool, skipped_values: int
         promoted = await _Promotion(session, skipped_values).run(is_forced=is_forced)
     except ClaimLostError:
         raise sql_error(
-            SqlState.OBJECT_IN_USE, "another session has paused the standby's job, or is promoting the cluster"
+            SqlState.OBJECT_IN_USE,
+            "another session has paused the standby's job, or is promoting the cluster",
         ) from None
     except OutcomeUnknownError as error:
         error.hint = "If pg_is_in_recovery() is still true, run the statement again."
@@ -153,9 +154,9 @@ class _Promotion:
         sequences = [one for one in catalog.descriptors.values() if isinstance(one, SequenceDesc)]
         keys = [sequence_key(sequence.storage_id) for sequence in sequences]
         for sequence, key, row in zip(sequences, keys, await txn.get(keys, Lock.EXCLUSIVE), strict=True):
-            if row is not None:
-                counter = Counter.decode(sequence, row, members=tuple)
-                txn.put(key, counter.after_skipping(sequence, self._skipped_values).encode())
+            unused = Counter(sequence.start, is_called=False)
+            counter = unused if row is None else Counter.decode(sequence, row, members=tuple)
+            txn.put(key, counter.after_skipping(sequence, self._skipped_values).encode())
 
 
 def _qualified(catalog: Catalog, owner: SubscriptionDesc | TableDesc, name: str) -> str:

@@ -726,7 +726,8 @@ class CatalogUse:
     async def revoke_outdated_leases(self) -> None:
         """As the last step before the commit, revoke the leases that the transaction's changes outdate (rule D2)."""
         assert self.txn is not None and self.lease is not None
-        await self._raise_reference_versions(self.txn, self.lease)
+        if not self.writes_on_standby:  # A step copies the versions that its source has raised (rule J19).
+            await self._raise_reference_versions(self.txn, self.lease)
         if self.own_ddl:
             assert self.base is not None and self.catalog is not None
             await prepare_changed_keys(self.base, self.catalog)
