@@ -156,7 +156,8 @@ groups:
         annotations:
           summary: "A pg_cron job is over 15 minutes late; look for a run that does not end in SHOW JOBS"
       - alert: TxndbBackupOld
-        expr: txndb_backup_age_seconds > 26 * 3600
+        # A standby needs no backups of its own. After its promotion it does.
+        expr: txndb_backup_age_seconds > 26 * 3600 unless txndb_standby > 0
         for: 15m
         labels: { severity: warning }
         annotations:
@@ -171,6 +172,19 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Schedule {{ $labels.schedule }} is paused, is failing, or has no success in the last 26 hours; see the console's Jobs page"
+      - alert: TxndbStandbyLagging
+        # The lag also grows if the primary stops backing up. Raise the limit for a schedule that runs less often.
+        expr: max without (instance, node) (txndb_standby_lag_seconds) > 60
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The standby is over a minute behind; see txndb_internal.standby, and the primary's SHOW SCHEDULES"
+      - alert: TxndbStandbyFailing
+        expr: max without (instance, node) (txndb_standby_failing) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The standby does not advance; txndb_internal.standby has the problem and its remedy"
       - alert: TxndbSlotLagging
         expr: max without (instance, node) (txndb_slot_lag_seconds) > 300
         for: 10m

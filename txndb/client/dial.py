@@ -7,6 +7,7 @@ process, because a pool would otherwise wait there for each new connection.
 
 from __future__ import annotations
 
+import itertools
 import random
 import socket
 import ssl
@@ -30,7 +31,7 @@ from txndb.host import platform, silence
 from txndb.host.unix_sockets import socket_address
 from txndb.pgwire.ping import node_of_process, ping_message
 from txndb.pgwire.wanted_node import node_in_startup
-from txndb.text.connection_strings import meets_session_attrs
+from txndb.text.connection_strings import meets_session_attrs, session_attrs_in_turn
 from txndb.text.session_state import REPORT_OPTION
 from txndb.tls.tunnel import reason_of
 
@@ -184,10 +185,14 @@ class TcpDialer:
         hosts = self._target.hosts
         failure: Error | None = None
         order = [(self._first + self._opened + offset) % len(hosts) for offset in range(len(hosts))]
+        order.sort(key=lambda position: is_avoided(hosts[position]))
         try:
-            for index in sorted(order, key=lambda position: is_avoided(hosts[position])):
+            for session_attrs, index in itertools.product(
+                session_attrs_in_turn(self._target.session_attrs), order
+            ):
                 try:
                     wire = await self._open_host(index, settings, waiter)
+                    self._check_session_attrs(wire, index, session_attrs)
                 except OSError as error:
                     host, port = hosts[index]
                     failure = more_telling(
@@ -211,6 +216,16 @@ class TcpDialer:
             # Its traceback refers to this frame, and the cycle would keep a dropped connection open.
             del failure
 
+    def _check_session_attrs(self, wire: Wire, index: int, session_attrs: str) -> None:
+        wire.needs_primary = session_attrs in ("read-write", "primary")
+        if not meets_session_attrs(session_attrs, wire.parameters):
+            wire.close()
+            host, port = self._target.hosts[index]
+            raise lost(
+                f"{host}:{port} does not meet target_session_attrs={session_attrs}",
+                SqlState.SQLCLIENT_UNABLE_TO_ESTABLISH_SQLCONNECTION,
+            )
+
     async def _open_host(self, index: int, settings: dict[str, str], waiter: Waiter) -> Wire:
         """Log in to one host. With sslmode `allow` or `prefer`, retry with TLS switched on or off if the first try
         fails in the TLS handshake or is refused by pg_hba.conf.
@@ -228,7 +243,6 @@ class TcpDialer:
 
     async def _log_in(self, index: int, encrypted: bool, settings: dict[str, str], waiter: Waiter) -> Wire:
         target = self._target
-        host = self._target.hosts[index]
         node = node_in_startup(settings)
         transport = await waiter.call(
             lambda: _open_transport(index, target, encrypted, node), Transport.close
@@ -247,12 +261,6 @@ class TcpDialer:
             # PgBouncer before 1.21 refuses a protocol option, instead of declining it.
             others = {name: value for name, value in settings.items() if name != REPORT_OPTION}
             return await self._log_in(index, encrypted, others, waiter)
-        if not meets_session_attrs(target.session_attrs, wire.parameters):
-            wire.close()
-            raise lost(
-                f"{host[0]}:{host[1]} does not meet target_session_attrs={target.session_attrs}",
-                SqlState.SQLCLIENT_UNABLE_TO_ESTABLISH_SQLCONNECTION,
-            )
         transport.sock.settimeout(None)
         if "txndb" in wire.parameters.get(
             "server_version", ""

@@ -223,10 +223,11 @@ class ProtocolSession:
     @property
     def needs_reconnect(self) -> bool:
         """Whether the connection is lost, and only `reconnect` may replace it (invariant 2)."""
-        if not self.wire.closed:
-            return False
+        return self.wire.closed and not self._is_replaceable()
+
+    def _is_replaceable(self) -> bool:
         state = set(self.wire.parameters.get(STATE_PARAMETER, LASTING).split(",")) - {"", UNCOMMITTED}
-        return not (self.reconnects and state <= self._defaults.list_replayed(self.modes.settings))
+        return self.reconnects and state <= self._defaults.list_replayed(self.modes.settings)
 
     async def reconnect(self) -> None:
         """Close the connection, and open a new one. If that fails, the old session still counts as lost."""
@@ -341,6 +342,9 @@ class ProtocolSession:
         wire.must_be_free()
         if wire.is_suspect and wire.status == "I" and not wire.closed:
             await wire.leave_if_unavailable()
+        is_demoted = wire.needs_primary and wire.parameters.get("in_hot_standby") == "on"
+        if is_demoted and wire.status == "I" and self._is_replaceable():
+            wire.close()
         if (wire.status == "I" or wire.closed) and not wire.alive():
             if not self.reconnects:
                 raise errors.lost("the server closed the connection")

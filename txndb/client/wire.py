@@ -135,6 +135,8 @@ class Wire:
         self._parser = backend.BackendParser(joins_rows=True)
         self._pending: deque[ServerMessage] = deque()
         self.parameters: dict[str, str] = {}
+        self.needs_primary = False
+        """Whether `target_session_attrs` rules out a standby, which the server becomes if it is demoted."""
         self.stored_password = ""
         """The password from PGPASSWORD or the password file, if the login has used one."""
         self.status = "I"

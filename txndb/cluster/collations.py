@@ -47,10 +47,15 @@ class CollationMonitor:
             REPORT, lambda _: CollationReport(icu.library_fingerprint(), self.outdated_count)
         )
 
-    def on_catalog(self, catalog: Catalog) -> None:
-        """Remember the newest catalog that the node has loaded, whose indexes the next check examines."""
+    def on_catalog(self, catalog: Catalog) -> Catalog:
+        """Remember the newest catalog that the node has loaded, whose indexes the next check examines.
+
+        Return the catalog for the node to use.
+        """
+        catalog = self._check.with_unstored_results(catalog)
         if catalog.version > self._newest_catalog.version:
             self._newest_catalog = catalog
+        return catalog
 
     async def before_session(self) -> None:
         """Before a session starts, spot-check the order of each collated index that has no stored collation
@@ -129,9 +134,12 @@ class CollationMonitor:
             names = ", ".join(outdated[:_NAMED_MAX])
             if len(outdated) > _NAMED_MAX:
                 names += f" and {len(outdated) - _NAMED_MAX} more"
+            remedy = "give all nodes the same ICU library, and run REINDEX DATABASE"
+            if self._services.site_role.is_standby:
+                remedy = "give all nodes the ICU library of the primary, or run REINDEX DATABASE after the promotion"
             troubles["collations"] = (
                 f"indexes do not match the collations of this node, which has {icu.library_fingerprint()}: {names}; "
-                "give all nodes the same ICU library, and run REINDEX DATABASE"
+                f"{remedy}"
             )
         if differing := self._differing_peers():
             peers = ", ".join(f"node {peer} has {report.library}" for peer, report in differing.items())

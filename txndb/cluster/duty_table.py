@@ -105,7 +105,9 @@ def duty_table(
         sweep(
             "orphaned counters",
             work=sql.services.orphaned_counters.delete,
-            is_needed=lambda: sql.services.orphaned_counters.candidates,
+            is_needed=lambda: (
+                sql.services.orphaned_counters.candidates and not sql.services.site_role.is_standby
+            ),
             is_optional=True,
         ),
         sweep("zones of partitions", work=sql.complete_zones),
@@ -153,6 +155,13 @@ def duty_table(
             is_needed=lambda: sql.is_started and sql.upgrades.has_work(),
         ),
         of_sql("replication slots", 10, sql.slot_monitor.check),
-        of_sql("subscriptions", 10, sql.subscription_monitor.refresh),
+        of_sql("subscriptions", 10, sql.refresh_subscriptions),
+        prompt(
+            "standby",
+            1,
+            sql.standby_monitor.refresh,
+            sql.standby_monitor.alarm,
+            is_needed=lambda: sql.is_started and sql.standby_monitor.has_work(),
+        ),
         Duty("health", 1, health.check),
     ]

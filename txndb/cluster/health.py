@@ -25,6 +25,7 @@ from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.range_health import Circumstances, RangeHealth
 from txndb.cluster.readiness import StartStep
 from txndb.cluster.role import NodeRole
+from txndb.cluster.standby_monitor import StandbyMonitor
 from txndb.encoding.keys import KEY_MIN, TABLES
 from txndb.exceptions import TxndbError, UnavailableError, sql_error
 from txndb.exceptions.sqlstate import SqlState
@@ -48,6 +49,7 @@ _RESOLVED_MESSAGES: Final = {
     "icu": "no node is known to have a different ICU library",
     "old results": "no generated column or partition key keeps the results of an earlier release",
     "corrections": "all indexes, checks and routines are corrected",
+    "standby": "no problem holds up the standby any more",
 }
 _OF_PEERS: Final = ("disks", "slow peers", "members", "quorum", "replicas")
 _WARNINGS: Final = {
@@ -55,6 +57,7 @@ _WARNINGS: Final = {
     "icu": "the nodes have different ICU libraries, so their collations differ",
     "old results": "generated columns or partition keys may keep wrong results of an earlier release. See /status",
     "corrections": "indexes, checks or routines are not corrected yet. See /status",
+    "standby": "the standby does not advance. See txndb_internal.standby",
 }
 
 
@@ -73,10 +76,11 @@ class Health:
         store_pool: StorePool,
         collations: CollationMonitor,
         upgrades: Upgrades,
+        standby: StandbyMonitor,
     ) -> None:
         self._store_pool = store_pool
         self._collations = collations
-        self._upgrades = upgrades
+        self._monitors = collations, upgrades, standby
         self._node = node
         self._clock_keeper = clock_keeper
         self._silent_since_us = clock_keeper.watch.silent_since_us
@@ -220,7 +224,10 @@ class Health:
             own.append("the disk is full, so only reads and the removal of data work")
         if self._lacks_machines_after_recovery():
             own.append("a forced recovery has left too few machines for the zones' replicas. Join new nodes")
-        return own + [_WARNINGS[name] for name in self._collations.troubles() | self._upgrades.troubles()]
+        return own + [_WARNINGS[name] for name in self._troubles_of_data()]
+
+    def _troubles_of_data(self) -> dict[str, str]:
+        return {name: text for monitor in self._monitors for name, text in monitor.troubles().items()}
 
     def _lacks_machines_after_recovery(self) -> bool:
         policy = self._node.policy
@@ -258,7 +265,7 @@ class Health:
 
     def _troubles(self) -> dict[str, str]:
         node = self._node
-        troubles = self._collations.troubles() | self._upgrades.troubles()
+        troubles = self._troubles_of_data()
         if disk_problem := node.store.disk.problem():
             troubles["disk"] = disk_problem
         elif node.store.disk.is_slow:

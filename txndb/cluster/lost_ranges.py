@@ -104,7 +104,8 @@ async def _mark_tables(services: SqlServices, spans: list[tuple[bytes, bytes]]) 
         return names
 
     try:
-        return await session.transactions.autocommit(mark)
+        # Even a standby must not show a table with missing rows. Its recovery ends the following (rule J20).
+        return await session.transactions.on_standby(mark)
     finally:
         await session.close()
 

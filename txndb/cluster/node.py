@@ -155,7 +155,12 @@ class Node:
         self._purge = Purge(self, self.background_tasks.garbage)
         self.split_queue = self.background_tasks.split_queue
         self.health = Health(
-            self, self.clock_keeper, self.placement.store_pool, self.sql.collations, self.sql.upgrades
+            self,
+            self.clock_keeper,
+            self.placement.store_pool,
+            self.sql.collations,
+            self.sql.upgrades,
+            self.sql.standby_monitor,
         )
         answer_bare_calls(self)
         self._store: Store | None = None
@@ -820,6 +825,7 @@ class Node:
             **self.sql.services.jobs.metrics(),
             **self.sql.slot_monitor.metrics(),
             **self.sql.subscription_monitor.metrics(),
+            **self.sql.standby_monitor.metrics(),
             **self.duties.metrics(),
             **self.memory.metrics(),
         }

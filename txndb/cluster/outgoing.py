@@ -22,7 +22,7 @@ from txndb.pgwire.replication import Keepalive, StatusUpdate, parse_publisher_me
 from txndb.sql.subscriptions.connection import PublisherError, StreamHandler, TextRow
 from txndb.sql.subscriptions.conninfo import Address, Conninfo
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
-from txndb.text.connection_strings import SESSION_ATTRS_PARAMETERS, meets_session_attrs
+from txndb.text.connection_strings import SESSION_ATTRS_PARAMETERS, meets_session_attrs, session_attrs_in_turn
 
 LOGIN_MESSAGE_BYTES_MAX: Final = 64 * 1024
 RESULT_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -46,7 +46,7 @@ def _attempts(conninfo: Conninfo) -> Iterator[LoginAttempt]:
     """Yield the tries in libpq's order, in which `allow` and `prefer-standby` each stand for two values."""
     sslmode = conninfo.tls_parameters["sslmode"]
     wanted = conninfo.values.get("target_session_attrs", "any")
-    for session_attrs in ("standby", "any") if wanted == "prefer-standby" else (wanted,):
+    for session_attrs in session_attrs_in_turn(wanted):
         for address in conninfo.addresses:
             if sslmode == "allow":
                 yield LoginAttempt(address, "disable", session_attrs)

@@ -24,7 +24,9 @@ def meets(locality: tuple[str, ...], demands: LocalityConstraints) -> bool:
 
 
 class ClusterSettings(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The cluster settings, named as in SQL. Times are microseconds, rates are per second, and 0 disables."""
+    """The cluster settings, named as in SQL but without dots. Times are microseconds, rates are per second,
+    and 0 disables.
+    """
 
     node_dead_after: int = 300_000_000
     snapshot_rate: int = 32 * 1024 * 1024
@@ -32,6 +34,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, omit_defaults=True):
     range_split_load: int = 1_500
     range_merge_after: int = 300_000_000
     consistency_check_interval: int = 24 * 3_600_000_000
+    cron_enabled: bool = True
 
 
 class Zone(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -22,6 +22,7 @@ from txndb.console.own_health import own_health
 from txndb.console.query import Query
 from txndb.console.replication import ReplicationPage
 from txndb.console.rings import Files
+from txndb.console.standby import standby_banner
 from txndb.console.statements import StatementPages
 
 PAGES: Final = (
@@ -77,7 +78,8 @@ class Console:
     async def page(self, name: str, options: Mapping[str, str]) -> str:
         """Render one of `PAGES`, with the options from its URL."""
         content = await self._pages[name](Query(options))
-        return self._frame(name, name.title(), (trouble_list(self._node.health.troubles.values()), content))
+        troubles = trouble_list(self._node.health.troubles.values())
+        return self._frame(name, name.title(), (standby_banner(self._node), troubles, content))
 
     def own_health_page(self, name: str) -> str:
         """Render this node's own health in place of one of `PAGES`."""

@@ -103,6 +103,12 @@ BY_SUBJECT: Final = {
         "txndb_subscription_tables_to_copy": "The tables that a subscription has yet to copy.",
         "txndb_subscription_missing_rows_total": "Updates and deletions that a subscription skipped for lack of a row.",
     },
+    "Standby": {
+        "txndb_standby": "1 while the cluster is a read-only standby, which a demoted cluster is too.",
+        "txndb_standby_loading": "1 while a standby loads its first backup.",
+        "txndb_standby_lag_seconds": "The age of a standby's data. It is 0 while it loads, and once it is complete.",
+        "txndb_standby_failing": "1 while a problem keeps a standby from advancing.",
+    },
     "Disk and network": {
         "txndb_store_bytes": "The size on disk of each part: the data files (engine), and raft_log.",
         "txndb_replica_bytes": "The size of this node's replicas before compression, with old row versions.",

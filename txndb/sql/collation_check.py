@@ -2,7 +2,8 @@
 
 An index normally records a fingerprint of the library that built it. One without a fingerprint is checked against its
 stored keys: a sample before the node admits a session, and all keys in the background. The result is stored in the
-index's descriptor, which invalidates cached plans as any schema change does.
+index's descriptor, which invalidates cached plans as any schema change does. A standby changes no
+descriptor, so its node keeps the result, and applies a mismatch to each catalog that it loads (rule J22).
 """
 
 from __future__ import annotations
@@ -48,6 +49,8 @@ class CollationCheck:
         mismatch.
         """
         self._sampled: set[int] = set()
+        self._unstored: dict[int, bool] = {}
+        """Whether the keys match, for each index that was checked on a standby, by its id."""
         self._sampling = asyncio.Lock()
         self.outdated: list[str] = []
         """The indexes whose keys do not match this node's ICU library, each as `"index" in database "name"`."""
@@ -83,7 +86,26 @@ class CollationCheck:
 
     def pending(self) -> list[tuple[TableDesc, IndexDesc]]:
         """Return the indexes that need a full check."""
-        return self._unknown
+        is_standby = self._catalog.standby is not None
+        return [
+            (table, index)
+            for table, index in self._unknown
+            if not (is_standby and index.id in self._unstored)
+        ]
+
+    def with_unstored_results(self, catalog: Catalog) -> Catalog:
+        """Return a catalog that has just been loaded, with the mismatches that this node has found on a standby."""
+        if all(self._unstored.values()):
+            return catalog
+        for table_id in sorted(self._tables):
+            table = catalog.descriptors.get(table_id)
+            if not isinstance(table, TableDesc):
+                continue
+            for index in table.all_indexes:
+                if self._unstored.get(index.id) is False and needs_key_check(table, index):
+                    table = table.with_index(with_local_keys_rejected(table, index))
+                    catalog = catalog.with_changes([table], ())
+        return catalog
 
     async def check_samples(self) -> None:
         """Check a sample of the keys of each index that is neither verified nor sampled yet, and store any mismatch.
@@ -136,11 +158,18 @@ class CollationCheck:
                 index = with_local_key_version(table, index)
             else:
                 index = with_local_keys_rejected(table, index)
-            c.apply([table.with_index(index)])
-            block.catalog_use.set_catalog(c.catalog)
+            if c.catalog.standby is None:
+                c.apply([table.with_index(index)])
+                block.catalog_use.set_catalog(c.catalog)
+                return
+            self._unstored[index_id] = matches
+            if (
+                not matches
+            ):  # A new version with the same rows ends the leases, so the node loads the table again.
+                block.catalog_use.set_catalog(c.catalog.with_changes([table.with_index(index)], ()))
 
         try:
-            await session.transactions.autocommit(
+            await session.transactions.on_standby(
                 store, lock_wait_us=self._services.kv.limits.internal_lock_wait_us
             )
         finally:

@@ -57,7 +57,7 @@ async def open_session(
         )
     found = catalog.database(database)
     if found is None:
-        if database == TEMPLATE1:
+        if database == TEMPLATE1 and catalog.standby is None:
             await _store_template1(services)
             return await open_session(services, user, database, options)
         found = BUILT_IN_TEMPLATES.get(database)
@@ -65,7 +65,7 @@ async def open_session(
         raise sql_error(SqlState.INVALID_CATALOG_NAME, f'database "{database}" does not exist')
     _check_admission(services, AclChecker(catalog, found.id, role.id), role, found)
     session = _new_session(services, catalog, role, found, options or {})
-    if found.id not in services.swept:
+    if found.id not in services.swept and catalog.standby is None:
         services.swept.add(found.id)
         try:
             await _drop_temporary_schemas(session, orphaned_schemas(services, catalog, found.id))
@@ -132,7 +132,7 @@ async def sweep_removed_nodes(
     """Drop the temporary objects of nodes that will never start again."""
     # This node's lease may not show another node's newest temporary objects (rule D12).
     catalog = (await services.leases.acquire_at(services.kv.snapshot())).catalog
-    for database in catalog.databases():
+    for database in catalog.databases() if catalog.standby is None else ():
         if names := schemas_of_removed_nodes(catalog, database.id, removed, members):
             session = await open_maintenance_session(services, "temporary objects", database_id=database.id)
             try:

@@ -166,6 +166,11 @@ def allowed_auth_methods(require_auth: str) -> tuple[str, ...]:
     return tuple(method for method in AUTH_METHODS if (method in methods) != is_negated)
 
 
+def session_attrs_in_turn(wanted: str) -> tuple[str, ...]:
+    """Return the values of `target_session_attrs` with each of which libpq tries all hosts."""
+    return ("standby", "any") if wanted == "prefer-standby" else (wanted,)
+
+
 def meets_session_attrs(wanted: str, reported: Mapping[str, str]) -> bool:
     """Whether a server that has reported these parameters at login is what `target_session_attrs` asks for."""
     if wanted in _OPPOSITES:

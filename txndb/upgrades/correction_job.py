@@ -114,7 +114,7 @@ async def _correct_all(session: Session, claim: Claim) -> None:
         raise failures[0]
 
 
-JOB_SPEC: Final = JobSpec(run=resuming(_correct_all))
+JOB_SPEC: Final = JobSpec(run=resuming(_correct_all), waits_for_promotion=True)
 
 
 async def _correct_in_session(

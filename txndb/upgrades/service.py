@@ -29,7 +29,10 @@ _NAMED_MAX: Final = 8
 
 
 class Upgrades:
-    """The `OldFormats` of a node. Every node surveys its catalog, but only the leader of range 1 changes anything."""
+    """The `OldFormats` of a node. Every node surveys its catalog, but only the leader of range 1 changes anything.
+
+    On a standby, that waits for the promotion (rule J22).
+    """
 
     def __init__(self, services: SqlServices, is_in_charge: Callable[[], bool]) -> None:
         self._services = services
@@ -63,6 +66,8 @@ class Upgrades:
             self.alarm.ring_in(ROUND_US)
 
     async def before_session(self, info: SessionInfo) -> None:
+        if info.on_standby:
+            return
         if self._head_start is None and self.has_work() and texts.are_left(self._newest):
             self._head_start = self._services.host.spawn(
                 self._convert_ahead(), "head start of the conversion"
@@ -100,7 +105,7 @@ class Upgrades:
             self.on_catalog((await services.leases.acquire_at(services.kv.snapshot())).catalog)
         self._findings = await self._survey.advance(self._newest)
         self._troubles = self._describe_findings()
-        if not self._is_in_charge():
+        if not self._is_in_charge() or self._newest.standby is not None:
             return
         if texts.are_left(self._newest):
             await change_catalog(services, "upgrade", _convert_texts)
@@ -121,7 +126,7 @@ class Upgrades:
                 f"these may keep the wrong results of an earlier release: {self._names(self._findings.kept)}; "
                 "define them again, with any routines that they call"
             )
-        if self._findings.correctable and self._may_correct():
+        if self._findings.correctable and self._may_correct() and self._newest.standby is None:
             troubles["corrections"] = (
                 f"these are not corrected yet: {self._names(self._findings.correctable)}; "
                 "SHOW JOBS has the progress or the error"

@@ -23,15 +23,20 @@ from txndb.cluster.policy import (
     meets,
 )
 from txndb.cluster.role import NodeRole
-from txndb.exceptions import best_effort, sql_error
+from txndb.exceptions import FeatureNotSupportedError, best_effort, sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import NodeId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import node_of
+from txndb.releases.versions import Since
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.parse.ast.cluster import NodeAction
 from txndb.sql.session.shared.cluster import PolicyChange, RangeShape, TableMove
 from txndb.txn.api import Txn
+
+
+def _field_of(setting: str) -> str:
+    return setting.replace(".", "_")
 
 
 class Control:
@@ -45,16 +50,29 @@ class Control:
     def settings(self, name: str = "") -> list[tuple[str, str]]:
         kinds = {name: kind_of(SETTINGS, name)} if name else SETTINGS
         return [
-            (setting, kind.show(getattr(self._node.policy.settings, setting)))
+            (setting, kind.show(getattr(self._node.policy.settings, _field_of(setting))))
             for setting, kind in kinds.items()
         ]
 
     def setting_change(self, name: str, text: str | None) -> PolicyChange:
         kind_of(SETTINGS, name)
+        if name == "cron.enabled" and self._node.version_in_use < Since.STANDBY:
+            raise FeatureNotSupportedError(
+                f"{name} cannot be set before all members of the cluster run this release"
+            )
+        field = _field_of(name)
         values = {
-            name: getattr(ClusterSettings(), name) if text is None else read_value(SETTINGS, name, text)
+            field: getattr(ClusterSettings(), field) if text is None else read_value(SETTINGS, name, text)
         }
         return PolicyChange(lambda policy: replace(policy, settings=replace(policy.settings, **values)))
+
+    @property
+    def is_cron_enabled(self) -> bool:
+        return self._node.policy.settings.cron_enabled
+
+    async def confirm_cron_enabled(self) -> bool:
+        (row,) = await self._node.snapshot().get([ROW_KEY])
+        return (self._node.policy if row is None else decode_policy(row)).settings.cron_enabled
 
     def zone_change(self, table_id: int, options: Mapping[str, str | None]) -> PolicyChange:
         options = options or dict.fromkeys(ZONE_OPTIONS)

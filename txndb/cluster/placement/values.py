@@ -92,13 +92,15 @@ def _show_list(parts: tuple[str, ...]) -> str:
 
 
 _YEAR: Final = 365 * TIME_UNITS["d"]
+_SWITCH: Final = SettingType(_read_switch, lambda value: "on" if value else "off", "on or off")
 SETTINGS: Final = {
     "node_dead_after": _number_type(read_duration, TIME_UNITS, 2_000_000, _YEAR),
     "snapshot_rate": _number_type(read_size, SIZE_UNITS, 1 << 20, 1 << 40),
-    "rebalance": SettingType(_read_switch, lambda value: "on" if value else "off", "on or off"),
+    "rebalance": _SWITCH,
     "range_split_load": _number_type(int, {}, 10, 1_000_000, off=True),
     "range_merge_after": _number_type(read_duration, TIME_UNITS, 1_000_000, _YEAR, off=True),
     "consistency_check_interval": _number_type(read_duration, TIME_UNITS, 1_000_000, _YEAR, off=True),
+    "cron.enabled": _SWITCH,
 }
 ZONE_OPTIONS: Final = {
     "num_replicas": _number_type(int, {}, 1, REPLICAS_MAX),

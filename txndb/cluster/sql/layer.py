@@ -27,6 +27,7 @@ from txndb.cluster.sql.notifier import Notifier
 from txndb.cluster.sql.sequences import SequencePeers
 from txndb.cluster.sql.statistics import StatisticsPeers
 from txndb.cluster.sql.tracer import Tracer
+from txndb.cluster.standby_monitor import StandbyMonitor
 from txndb.cluster.wire.messages import SessionMessage
 from txndb.encoding.keys import GROUP_INDEX_ID, table_prefix
 from txndb.encoding.locations import IndexLocation
@@ -54,8 +55,10 @@ from txndb.sql.executor.sequences.sweeper import BlockSweeper
 from txndb.sql.job_types.poller import JobPoller
 from txndb.sql.job_types.registry import JOB_SPECS
 from txndb.sql.jobs.records import JobType
+from txndb.sql.jobs.standby_status import standby_table
 from txndb.sql.jobs.tables import job_tables
 from txndb.sql.replication.functions import SlotFunctions
+from txndb.sql.replication.recovery_functions import recovery_functions
 from txndb.sql.replication.slots import read_slot_protections
 from txndb.sql.replication.status import slot_tables
 from txndb.sql.session.blocks.block import reading
@@ -154,6 +157,10 @@ class SqlNode:
         self.services.feed = self._feed = ClusterFeed(node)
         self.slot_monitor = SlotMonitor(node, self.services.sessions)
         self.subscription_monitor = SubscriptionMonitor(node, self.leases)
+        self.standby_monitor = StandbyMonitor(self.services)
+        self.services.virtual.register(standby_table(node, time.wall_us))
+        for function in recovery_functions(node):
+            self.services.virtual.register_function(function)
         self._register_slots()
 
     def _register_slots(self) -> None:
@@ -171,8 +178,13 @@ class SqlNode:
         catalog = await self.upgrades.resolve(await load_catalog(view, version, known), known)
         self.services.site_role.on_catalog(catalog)
         self.upgrades.on_catalog(catalog)
-        self.collations.on_catalog(catalog)
-        return catalog
+        return self.collations.on_catalog(catalog)
+
+    async def refresh_subscriptions(self) -> None:
+        """Read the subscriptions' status. Their catalog also shows an idle node a demotion that it has missed."""
+        await self.subscription_monitor.refresh()
+        if (catalog := self.subscription_monitor.catalog) is not None:
+            self.services.site_role.on_catalog(catalog)
 
     async def start(self) -> None:
         """Write the initial catalog if the cluster has none, because it is new or its first start was interrupted.

@@ -51,7 +51,7 @@ from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.functions.registry import overload_for, signatures_of
 from txndb.sql.parse.keywords import words
 from txndb.sql.types.context import EvalContext
-from txndb.txn.api import ReadView, Txn
+from txndb.txn.api import ReadView, Snapshot, Txn
 
 
 class SessionParameters(Protocol):
@@ -184,6 +184,7 @@ class RunningTransaction(Protocol):
     """The transaction of the running statement. See `session.blocks.block.Block`."""
 
     txn: Txn | None
+    snapshot: Snapshot | None
     locks: EndsWithTransaction | None
     table_events: list[Any]
     explicit: bool
@@ -300,6 +301,8 @@ class SessionInfo(msgspec.Struct):
     """The services of the running session, or None if this object only serves to bind stored definitions."""
     slots: dict[str, SlotUse] = {}
     """The replication slots that the session has claimed, by name."""
+    on_standby: bool = False
+    """Whether the cluster is a standby, as far as the node knows."""
     is_internal: bool = False
     """Whether the session does the node's own work."""
     lock_wait_us: int = 0

@@ -10,6 +10,7 @@ from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
+from txndb.sql.catalog.standby_errors import during_recovery
 from txndb.sql.commands import (
     backup,
     cluster,
@@ -94,10 +95,10 @@ class UtilityStatements:
             raise FeatureNotSupportedError(f"{statement_name(node)} is not supported yet", position=node.pos)
         writing = isinstance(node, _WRITING) and not (isinstance(node, ast.Copy) and node.direction == "TO")
         if writing and block is None and session.context.reads_only:
-            what = STATEMENTS[type(node)].name if type(node) in STATEMENTS else "COPY FROM"
-            raise sql_error(
-                SqlState.READ_ONLY_SQL_TRANSACTION, f"cannot execute {what} in a read-only transaction"
-            )
+            message = f"cannot execute {_name_of_write(node)} in a read-only transaction"
+            raise sql_error(SqlState.READ_ONLY_SQL_TRANSACTION, message)
+        if session.context.on_standby and (what := _refused_on_standby(node)):
+            raise during_recovery(what)
         if block is not None and (what := runs_alone(node)):
             raise sql_error(SqlState.ACTIVE_SQL_TRANSACTION, f"{what} cannot run inside a transaction block")
         if writing and block is not None:
@@ -153,6 +154,21 @@ class UtilityStatements:
                 cursor = session.queries.cursors.get(node.name) or session.queries.portals.get(node.name)
                 return cursor.columns if cursor is not None and not node.move else None
         return None
+
+
+def _name_of_write(node: ast.Statement) -> str:
+    if isinstance(node, ast.AlterSettings):
+        return "ALTER DATABASE" if node.role is None else "ALTER ROLE"
+    return STATEMENTS[type(node)].name if type(node) in STATEMENTS else "COPY FROM"
+
+
+def _refused_on_standby(node: ast.Statement) -> str:
+    """Return the name of a statement that would create a job or reach another server before it writes, or ""."""
+    if isinstance(node, BackupStatement) and node.verb == "RESTORE" and "follow" not in dict(node.options):
+        return "RESTORE"
+    if isinstance(node, CreateSubscription | AlterSubscription | DropSubscription):
+        return statement_name(node)
+    return ""
 
 
 def _is_in_query(error: TxndbError, node: ast.Statement) -> bool:

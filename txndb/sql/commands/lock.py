@@ -31,6 +31,7 @@ from txndb.sql.catalog.acl.lists import DELETE, INSERT, MAINTAIN, SELECT, TRUNCA
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.readset import writers_of
+from txndb.sql.catalog.standby_errors import during_recovery
 from txndb.sql.catalog.store import descriptor_key
 from txndb.sql.catalog.uses import table_lock_keys
 from txndb.sql.parse import ast
@@ -42,6 +43,8 @@ from txndb.sql.session.session import Session
 from txndb.txn.api import Lock, Txn, scan_each
 
 _BLOCK_WRITERS = ("SHARE", "SHARE ROW EXCLUSIVE", "EXCLUSIVE", "ACCESS EXCLUSIVE")
+_MODES_ON_STANDBY = ("ACCESS SHARE", "ROW SHARE", "ROW EXCLUSIVE")
+"""They lock nothing there, because no transaction can take a mode that conflicts with them."""
 _DESCRIPTOR_LOCKS = {
     "SHARE UPDATE EXCLUSIVE": Lock.SHARED,
     "SHARE": Lock.SHARED,
@@ -58,6 +61,9 @@ _MAINTAINER = encode_int(1)
 async def lock_tables(
     session: Session, node: ast.LockTables, _s: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
+    on_standby = session.context.on_standby if block is None else block.on_standby
+    if on_standby and node.mode not in _MODES_ON_STANDBY:
+        raise during_recovery("LOCK TABLE")
     if block is None:
         raise sql_error(
             SqlState.NO_ACTIVE_SQL_TRANSACTION, "LOCK TABLE can only be used in transaction blocks"
@@ -79,7 +85,7 @@ async def _try_to_lock(session: Session, node: ast.LockTables, block: Block, att
     catalog = attempt.tracking(catalog_use.catalog)
     st = BindContext(catalog, context.info, session.services.virtual, [], context.env)
     tables = [table for name in node.names for table in _tables_of(st, name, node)]
-    if node.mode == "ACCESS SHARE":
+    if node.mode == "ACCESS SHARE" or block.on_standby:
         await attempt.settle(catalog)
         return
     txn = block.txn

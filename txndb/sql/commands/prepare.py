@@ -13,6 +13,7 @@ from txndb.primitives.datum import Datum
 from txndb.sql.binder.scalar.coerce import resolve_type_name
 from txndb.sql.binder.scalar.domains import find_domain
 from txndb.sql.binder.scope import BindContext
+from txndb.sql.catalog.standby_errors import during_recovery
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.spill.sizes import value_bytes
 from txndb.sql.parse import ast
@@ -168,6 +169,8 @@ async def listen(
     session: Session, node: ast.Listen, _s: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
     """LISTEN and UNLISTEN."""
+    if node.on and session.context.on_standby:
+        raise during_recovery("LISTEN")
     session.inbox.queue_action(("listen" if node.on else "unlisten", node.channel, ""), block)
     return Result("LISTEN" if node.on else "UNLISTEN")
 

@@ -13,6 +13,7 @@ from txndb.sql.catalog.descriptors import DATABASE_OWNER_ID, TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.parameters import boolean
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.standby_errors import during_recovery
 from txndb.sql.commands.options import check_options
 from txndb.sql.ddl.index_data.garbage import collect_garbage
 from txndb.sql.ddl.lookup import column_of, find_table, place_of
@@ -70,6 +71,8 @@ async def vacuum(
             session, source, block, ignores_protection=bool(switches.get("ignore_protection"))
         )
         return Result(tag)
+    if is_vacuum and session.context.on_standby:
+        raise during_recovery("VACUUM", "ANALYZE and VACUUM (PURGE_DROPPED) work on a standby.")
     with reading(services, block) as used:
         catalog = await used.catalog_use.tracking_catalog()
         targets = _targets(session, catalog, node.targets, tag.lower())

@@ -117,6 +117,10 @@ class CronScheduler:
     async def poll(self) -> None:
         if self._services.jobs.is_stopping:  # The run would be interrupted, so other nodes take it.
             return
+        if self._services.site_role.is_standby or not self._services.admin.control.is_cron_enabled:
+            self._services.jobs.cron_due_us.pop(self._extension_id, None)
+            self._alarm.ring_in(self._poller.busy_poll_us)
+            return
         async with _scheduler_session(self._services, self._database_id) as session:
             with best_effort():
                 await self._correct_next_times(session)
@@ -197,6 +201,8 @@ class CronScheduler:
 
     async def _run(self, job_id: int) -> bool:
         """Run a job unless another node is first. Return whether this node has run it."""
+        if not await self._services.admin.control.confirm_cron_enabled():
+            return False
         process_id = self._services.new_process_id()
         async with _scheduler_session(self._services, self._database_id) as session:
             started = await cron_job.RunStarter(session, self._extension_id, job_id, process_id).start()

@@ -10,6 +10,7 @@ the job, that is, take it over and resume it in an internal session.
 | a cancel request or a timeout | is canceled | raises that error |
 | the session ends | is adopted | |
 | the cluster is unavailable, or the claim is lost | is adopted, or stays paused | waits for the job's outcome |
+| the cluster is demoted | waits for the promotion, if it writes | raises 25006 |
 | a store's credentials expire | is retried, and later paused | warns, and waits for the job's outcome |
 """
 
@@ -36,6 +37,7 @@ from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.backup.archive import Archive, CredentialsError, LocationUnreachableError
 from txndb.sql.backup.encryption import BackupKey, Keyring
 from txndb.sql.catalog.activity import CopyProgress
+from txndb.sql.catalog.standby_errors import during_recovery
 from txndb.sql.jobs.claims import RUNS_MAX, Claim, ClaimLostError
 from txndb.sql.jobs.records import (
     DETAILS_SLOT,
@@ -169,7 +171,7 @@ async def run_claimed(
         if isinstance(error, CredentialsError) and _has_work_to_lose(claim, error):
             await _wait_for_credentials(session, claim, error)
             return False
-        if _is_transient(error, is_adopted=is_adopted):
+        if _is_transient(error, is_adopted=is_adopted) or await _has_met_demotion(session, claim, error):
             services.host.spawn(claim.release(error), f"release of job {claim.id}")
             return False
         try:
@@ -209,6 +211,14 @@ def _is_transient(error: TxndbError, *, is_adopted: bool) -> bool:
     if isinstance(error, LockTimeoutError | LocationUnreachableError):
         return is_adopted
     return error.retryable or isinstance(error, OutcomeUnknownError | SnapshotTooOldError)
+
+
+async def _has_met_demotion(session: Session, claim: Claim, error: TxndbError) -> bool:
+    if error.code != SqlState.READ_ONLY_SQL_TRANSACTION:
+        return False
+    with best_effort():
+        await session.context.confirm_site_role()
+    return session.services.jobs.is_suspended(claim.record)
 
 
 def _has_work_to_lose(claim: Claim, error: CredentialsError) -> bool:
@@ -274,6 +284,8 @@ async def run_or_follow(session: Session, claim: Claim, work: Callable[[], Await
     """
     if await run_claimed(session, claim, work):
         return True
+    if session.services.jobs.is_suspended(claim.record):
+        raise during_recovery(f"job {claim.id}", "The job goes on after a promotion, unless it is canceled.")
     try:
         record = await wait_for_job(session.services, claim.id)
     except TxndbError as error:

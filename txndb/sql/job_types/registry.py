@@ -32,10 +32,12 @@ JOB_SPECS: Final = {
         run=resuming(lambda session, claim: restore_job.resume_restore(session, claim)),
         needs_location=True,
         survives_data_loss=False,
+        waits_for_promotion=True,
     ),
     JobType.SCHEMA_CHANGE: JobSpec(
         run=resuming(lambda session, claim: concurrent_index.resume_builds(session, claim)),
         needs_superuser=False,
+        waits_for_promotion=True,
     ),
     JobType.STANDBY: JobSpec(
         run=lambda services, claim: following.run_standby(services, claim),
@@ -48,6 +50,7 @@ JOB_SPECS: Final = {
         run=lambda services, claim: worker.run_subscription(services, claim),
         counts_as_load=False,
         has_run_limit=False,  # It never ends.
+        waits_for_promotion=True,
         control_refusal=Refusal("belongs to a subscription", "Use ALTER SUBSCRIPTION or DROP SUBSCRIPTION."),
     ),
     JobType.CRON: JobSpec(
@@ -56,6 +59,7 @@ JOB_SPECS: Final = {
         counts_as_load=False,
         has_run_limit=False,
         keeps_record=False,  # The runs are many, and cron.job_run_details has their history.
+        waits_for_promotion=True,
         control_refusal=Refusal(
             "is a run of pg_cron", "Call pg_cancel_backend with its job_pid from cron.job_run_details."
         ),

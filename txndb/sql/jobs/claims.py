@@ -82,6 +82,7 @@ class JobRegistry:
         """When the earliest job of each installation of pg_cron is due, by the extension's id."""
         self.is_stopping = False
         """Whether the node is about to stop."""
+        self._is_standby = False
         self.last_backup_us = math.nan
         """When the last good backup began. It is minus infinity if there is none, and NaN until that is known."""
         self.schedules = ScheduleMonitor()
@@ -107,7 +108,20 @@ class JobRegistry:
         restarted.
         """
         is_stale = record.node == self.host.node and record.incarnation < self.host.incarnation
-        return record.status is Status.RUNNING and (is_stale or record.expires_us <= self.wall_us())
+        is_free = is_stale or record.expires_us <= self.wall_us()
+        return record.status is Status.RUNNING and is_free and not self.is_suspended(record)
+
+    def is_suspended(self, record: JobRecord) -> bool:
+        """Whether a job waits for the promotion of the cluster."""
+        return self._is_standby and self.rules[record.type].waits_for_promotion
+
+    def on_site_role(self, is_standby: bool) -> None:
+        """Stop the runs that a demotion has made futile, or look for jobs that can go on after a promotion."""
+        self._is_standby = is_standby
+        for claim in self.claims.values():
+            if self.is_suspended(claim.record):
+                claim.interrupt()
+        self.alarm.ring()
 
     def claim(self, record: JobRecord) -> Claim:
         """Assign the job to this node for a new run, and return the `Claim` (the lease on the job).

@@ -26,6 +26,8 @@ class JobRules:
     """Whether a job may have a protected timestamp, which its end releases (rule J6)."""
     survives_data_loss: bool = True
     """Whether a job may go on after a range has lost all its replicas. Otherwise the recovery cancels it."""
+    waits_for_promotion: bool = False
+    """Whether a job changes what backups copy, so that it does not run on a demoted cluster (rule J23)."""
     needs_superuser: bool = True
     """Whether only superusers may cancel, pause and resume a job. Otherwise its owner may too."""
     control_refusal: Refusal | None = None

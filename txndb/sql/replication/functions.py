@@ -47,12 +47,7 @@ class SlotFunctions:
 
     def definitions(self) -> Iterator[CatalogFunction]:
         for name in ("pg_current_wal_lsn", "pg_current_wal_insert_lsn", "pg_current_wal_flush_lsn"):
-            yield CatalogFunction(name, (), PG_LSN, lambda _: to_datum(current_lsn(self._kv)), volatility="v")
-        for name in (
-            "pg_last_wal_receive_lsn",
-            "pg_last_wal_replay_lsn",
-        ):  # They are NULL except on a standby.
-            yield CatalogFunction(name, (), PG_LSN, lambda _: None, reads_catalog=False)
+            yield CatalogFunction(name, (), PG_LSN, self._current_lsn, volatility="v")
         function = partial(CatalogFunction, volatility="v", writes=True)
         creating = partial(function, optional=2, columns=((NAME, "slot_name"), (PG_LSN, "lsn")))
         yield creating(
@@ -92,6 +87,15 @@ class SlotFunctions:
                     strict=False,
                     with_env=True,
                 )
+
+    def _current_lsn(self, context: CatalogContext) -> Datum:
+        if context.info.on_standby:
+            raise sql_error(
+                SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+                "recovery is in progress",
+                hint="WAL control functions cannot be executed during recovery.",
+            )
+        return to_datum(current_lsn(self._kv))
 
     def _run(self, context: CatalogContext, work: Callable[[Txn], Awaitable[T]]) -> T:
         async def run() -> T:

@@ -15,6 +15,7 @@ from txndb.sql.backup.protected_timestamps import ProtectedTimestamp
 from txndb.sql.catalog.activity import SlotUse
 from txndb.sql.catalog.slots import Slot, delete_slot, lock_inactive_slot, put_slot, read_slot, read_slots
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.store import require_primary
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.replication.pgoutput import PgOutput
 from txndb.sql.replication.plugin import Options, Plugin, PluginContext
@@ -75,6 +76,7 @@ async def create_slot(
     kv: KV, info: SessionInfo, txn: Txn, *, name: str, plugin: str, position: int, is_temporary: bool
 ) -> Slot:
     _check_name(name)
+    await require_primary(txn, "create a replication slot")
     if plugin not in PLUGINS:
         hint = f"The output plugins are {' and '.join(PLUGINS)}."
         raise sql_error(SqlState.UNDEFINED_FILE, f'output plugin "{plugin}" does not exist', hint=hint)

@@ -23,6 +23,7 @@ from txndb.sql.catalog.descriptors import RoleDesc
 from txndb.sql.catalog.names import CatalogNames
 from txndb.sql.catalog.planner_settings import planner_settings
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.templates import BUILT_IN_TEMPLATES, TEMPLATE1
 from txndb.sql.catalog.virtual import Backend, CatalogContext, SessionEvalContext, SessionInfo
 from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.executor.context import ExecContext
@@ -137,6 +138,8 @@ class SessionContext:
         """Raise 3D000 if the session's database has been dropped. `catalog` may instead be older than the database."""
         database_id = self.info.database_id
         if catalog.descriptors.get(database_id) is None and catalog.version > self.login_version:
+            if catalog.standby is not None and database_id == BUILT_IN_TEMPLATES[TEMPLATE1].id:
+                return  # A standby cannot store it.
             raise sql_error(SqlState.INVALID_CATALOG_NAME, f'database "{self.info.database}" does not exist')
 
     def use_catalog(self, catalog: Catalog, block: Block) -> Catalog:
@@ -171,7 +174,7 @@ class SessionContext:
 
     def apply_site_role(self) -> None:
         """Refresh the values that depend on whether the cluster is a standby."""
-        self.on_standby = self.services.site_role.is_standby
+        self.on_standby = self.info.on_standby = self.services.site_role.is_standby
         self.reads_only = self.defaults_to_read_only or self.on_standby
         self.parameters["in_hot_standby"] = "on" if self.on_standby else "off"
 

@@ -16,8 +16,9 @@ from txndb.exceptions import sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import Timestamp
+from txndb.sql.catalog.standby_errors import read_write_during_recovery
 from txndb.sql.parse import ast
-from txndb.sql.session.blocks.block import CHOSEN_TIME_ENDING, WEAK_LEVELS, Block, read_write_on_standby
+from txndb.sql.session.blocks.block import CHOSEN_TIME_ENDING, WEAK_LEVELS, Block
 from txndb.sql.session.blocks.present_privileges import chosen_time
 from txndb.sql.session.parameters import TRANSACTION_PARAMETERS
 from txndb.sql.session.planning.asof import as_of_timestamp
@@ -36,7 +37,7 @@ def open_current_block(
 ) -> Block:
     """Do all the work of BEGIN, except for loading the catalog of a past time."""
     if modes.read_only is False and transactions.context.on_standby:
-        raise read_write_on_standby()
+        raise read_write_during_recovery()
     block = transactions.current = _new_block(transactions, modes, params)
     _note_deferrable(transactions, modes.deferrable)
     return block
@@ -80,8 +81,10 @@ async def set_modes(
 ) -> None:
     """Change the modes of the current transaction, `block`, where PostgreSQL allows it."""
     _note_deferrable(transactions, modes.deferrable)
-    if modes.read_only is False and (block.on_standby or transactions.context.on_standby):
-        raise read_write_on_standby()
+    if modes.read_only is False and block.on_standby:
+        if block.started or block.savepoints:
+            block.set_read_only(False)  # This raises the same error as on a primary.
+        raise read_write_during_recovery()
     old_isolation = block.isolation
     if modes.isolation is not None:
         block.set_isolation(modes.isolation, transactions.context.info.has_snapshot_isolation)
@@ -154,6 +157,8 @@ async def set_parameter(
         value = TRANSACTION_PARAMETERS[name]
     checked = transactions.context.settings.check(name, value)
     if block is None:
+        if (name, checked) == ("transaction_read_only", "off") and transactions.context.on_standby:
+            raise read_write_during_recovery()
         return
     if name == "transaction_read_only":
         await set_modes(transactions, block, ast.TransactionModes(read_only=checked == "on"), ())

@@ -26,6 +26,7 @@ from txndb.exceptions import SqlError, sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind
 from txndb.memory.holdings import Charge, Holdings
+from txndb.sql.catalog.standby_errors import during_recovery
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.types.core import TEXT, VOID
@@ -223,6 +224,8 @@ class Inbox:
 
     def notify(self, channel: str, payload: str) -> None:
         """Run NOTIFY or pg_notify() in the running transaction."""
+        if self.info.on_standby:
+            raise during_recovery("NOTIFY")
         if not channel:
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "channel name cannot be empty")
         if len(channel.encode()) > CHANNEL_BYTES_MAX:

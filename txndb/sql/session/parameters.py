@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from txndb.sql.catalog.parameters import SETTINGS
+from txndb.sql.catalog.standby_errors import read_write_during_recovery
 from txndb.sql.catalog.tablespaces import check_default_tablespace
 from txndb.sql.session.configuration.settings import Settings, warn_if_misleading
 from txndb.sql.session.transactions import Transactions
@@ -103,6 +104,8 @@ class FunctionParameters:
         block = self._transactions.current
         if block is not None and key == "transaction_read_only":
             block.set_read_only(checked == "on")
+        elif (key, checked) == ("transaction_read_only", "off") and self._context.on_standby:
+            raise read_write_during_recovery()
         elif block is not None and key == "transaction_isolation":
             block.set_isolation(checked, self._context.info.has_snapshot_isolation)
         return checked

@@ -129,7 +129,7 @@ class TemporaryTables:
 
     async def drop(self, block: Block | None) -> None:
         """Drop all temporary objects, in the given transaction or in their own."""
-        if self._info.temporary:
+        if self._info.temporary and (self.has_objects or not self._info.on_standby):
             with self._info.backend.identity.acting_as(None, ROOT_ROLE_ID):
                 await self._run(f'DROP SCHEMA IF EXISTS "{self._info.temporary}" CASCADE', block)
 
@@ -138,13 +138,14 @@ _NAME: Final = re.compile(rf"{PREFIX}(\d+)_(\d+)\Z")
 
 
 def orphaned_schemas(services: SqlServices, catalog: Catalog, database_id: int) -> list[str]:
-    """Return the temporary schemas that earlier processes of this node left in a database."""
+    """Return the temporary schemas that this node has left in a database: in an earlier process, or while demoted."""
     names = []
+    open_ids = {session.process_id for session in services.sessions.here}
     for schema in catalog.schemas(database_id):
         if match := _NAME.match(schema.name):
             process_id, incarnation = map(int, match.groups())
             is_local = is_process_of(process_id, services.host.node)
-            if is_local and incarnation != services.host.incarnation:
+            if is_local and (incarnation != services.host.incarnation or process_id not in open_ids):
                 names.append(schema.name)
     return names
 

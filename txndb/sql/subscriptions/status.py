@@ -98,7 +98,12 @@ class SubscriptionStatus(NamedTuple):
 
 
 async def subscription_statuses(view: ReadView, catalog: Catalog, now_us: int) -> list[SubscriptionStatus]:
-    """Return the status of all subscriptions of the cluster. `view` must not lock, and `now_us` is the wall time."""
+    """Return the status of all subscriptions of the cluster. `view` must not lock, and `now_us` is the wall time.
+
+    Those that a standby has copied have none, because their job numbers are those of another cluster.
+    """
+    if catalog.standby is not None and not catalog.standby.is_demoted:
+        return []
     statuses = []
     for subscription in catalog.subscriptions():
         state = JobState(subscription.job_number)

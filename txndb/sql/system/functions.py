@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Iterator
 from decimal import Decimal
 from functools import partial
-from typing import Final, NoReturn
+from typing import Final
 
 from txndb.exceptions import SqlError, sql_error
 from txndb.exceptions.sqlstate import SqlState
@@ -90,7 +90,6 @@ from txndb.sql.types.core import (
     TEXT_ARRAY,
     TIMESTAMPTZ,
     USER_TYPES,
-    VOID,
     array_of,
     find_type,
     format_type,
@@ -474,7 +473,6 @@ def _of_session() -> Rows:
     yield f("pg_jit_available", (), BOOL, _constant(False))
     yield f("pg_safe_snapshot_blocking_pids", (INT4,), array_of(INT4), _constant([]))
     yield f("pg_settings_get_flags", (TEXT,), TEXT_ARRAY, _setting_flags)
-    yield f("pg_is_in_recovery", (), BOOL, _is_in_recovery, reads_catalog=False, volatility="v")
     yield f("pg_my_temp_schema", (), OID, _my_temporary)
     yield f("pg_is_other_temp_schema", (OID,), BOOL, _other_temporary)
     for what in sorted(_COUNTED):
@@ -513,23 +511,6 @@ def _of_session() -> Rows:
         REGCOLLATION,
     ):
         yield f(f"to_{result.name}", (TEXT,), result, partial(_to_reg, result.name))
-
-
-def _is_in_recovery(context: CatalogContext) -> bool:
-    return _setting(context, "in_hot_standby", True) == "on"
-
-
-def _refuse_on_primary(context: CatalogContext) -> NoReturn:
-    raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, "recovery is not in progress")
-
-
-def _of_standbys() -> Rows:
-    """Yield the functions about recovery. Every node answers as a primary does."""
-    yield CatalogFunction("pg_last_xact_replay_timestamp", (), TIMESTAMPTZ, _constant(None))
-    yield CatalogFunction("pg_is_wal_replay_paused", (), BOOL, _refuse_on_primary)
-    yield CatalogFunction("pg_get_wal_replay_pause_state", (), TEXT, _refuse_on_primary)
-    yield CatalogFunction("pg_wal_replay_pause", (), VOID, _refuse_on_primary)
-    yield CatalogFunction("pg_wal_replay_resume", (), VOID, _refuse_on_primary)
 
 
 def _encoding_number(context: CatalogContext, name: str) -> int:
@@ -589,7 +570,7 @@ def _sets() -> Rows:
 
 def general_functions() -> list[CatalogFunction]:
     """Return this module's functions, except those of `function_functions`."""
-    return [*_described(), *_of_session(), *_of_standbys(), *_sizes(), *_sets()]
+    return [*_described(), *_of_session(), *_sizes(), *_sets()]
 
 
 def function_functions(builtins: Builtins) -> list[CatalogFunction]:

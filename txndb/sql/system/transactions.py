@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
+from txndb.sql.catalog.standby_errors import during_recovery
 from txndb.sql.catalog.virtual import CatalogContext, session_of
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.types.context import EvalContext
@@ -15,6 +16,8 @@ from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 def _number(env: EvalContext) -> int:
     """Implement txid_current: return a unique number close to the transaction's start time in microseconds."""
     info = session_of(env).info
+    if info.on_standby:
+        raise during_recovery("pg_current_xact_id()")
     start_us = env.now_us() + UNIX_EPOCH_US
     if info.numbered[0] != start_us:
         info.numbered = start_us, info.backend.new_transaction_number(start_us)

@@ -9,7 +9,7 @@ from itertools import islice
 from typing import Final
 
 from txndb.sql.catalog.descriptors import SequenceDesc, decode_descriptor
-from txndb.sql.catalog.store import descriptor_key, read_version, sequence_key
+from txndb.sql.catalog.store import descriptor_key, read_version, require_primary, sequence_key
 from txndb.txn.api import KV, ReadView, Txn
 from txndb.txn.run import run
 
@@ -35,6 +35,7 @@ class OrphanedCounters:
 
     async def _delete_if_orphaned(self, suspects: dict[int, int]) -> None:
         async def delete(txn: Txn) -> None:
+            await require_primary(txn, "delete counters")
             await read_version(txn)  # This waits for DDL whose outcome is still open (rule D2).
             for storage_id in await _orphans_among(self._kv.snapshot(), suspects):
                 txn.delete(sequence_key(storage_id))

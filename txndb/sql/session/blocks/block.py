@@ -26,7 +26,7 @@ from txndb.primitives.ids import Timestamp
 from txndb.resources.limits import EXPORTED_SNAPSHOTS_MAX
 from txndb.sql.catalog.activity import TransactionCounts
 from txndb.sql.catalog.buckets import new_bucket_starts
-from txndb.sql.catalog.descriptors import ExtensionDesc, SubscriptionDesc, TableDesc
+from txndb.sql.catalog.descriptors import ExtensionDesc, StandbyDesc, SubscriptionDesc, TableDesc
 from txndb.sql.catalog.leases import Age
 from txndb.sql.catalog.open_objects import NONE_OPEN, OpenObjects, after_rollback
 from txndb.sql.catalog.snapshot import Catalog
@@ -47,6 +47,7 @@ from txndb.sql.session.notifications import NO_DATABASE, Notification, PendingNo
 from txndb.sql.session.shared.abort_causes import AbortCause
 from txndb.sql.session.shared.cluster import PolicyChange
 from txndb.sql.session.shared.services import SqlServices
+from txndb.sql.session.shared.site_role import SITE_ROLE_CHANNEL
 from txndb.sql.statistics.cache import BULK_ROWS, TransactionEvents
 from txndb.sql.statistics.summary import Changes, Event
 from txndb.txn.api import LockMark, ReadView, Snapshot, Txn
@@ -318,8 +319,6 @@ class Block:
         """Set READ ONLY or READ WRITE after a query or a savepoint. Raise 25001 where PostgreSQL refuses it."""
         if read_only:
             self.writes_refused = True  # PostgreSQL allows this at any time
-        elif self.on_standby:
-            raise read_write_on_standby()
         elif self.read_only and self.savepoints:
             raise sql_error(
                 SqlState.ACTIVE_SQL_TRANSACTION,
@@ -505,10 +504,16 @@ class Block:
             await self._split_buckets()
 
     def _wake_jobs(self) -> None:
-        """Make the jobs of changed subscriptions and of new extensions react now, instead of at the next poll."""
+        """Make the nodes react now to changed subscriptions, new extensions, a demotion or a promotion."""
+        assert self.catalog_use.catalog is not None
+        is_standby = self.catalog_use.catalog.standby is not None
         for before, after in self.catalog_use.changes():
             revision = before.revision if isinstance(before, SubscriptionDesc) else 0
-            if isinstance(after, SubscriptionDesc) and after.revision != revision:
+            if isinstance(before or after, StandbyDesc):
+                self.services.notifications.send(NO_DATABASE, [Notification(0, SITE_ROLE_CHANNEL, "")])
+            elif is_standby:
+                continue  # A copied subscription has the job number of another cluster.
+            elif isinstance(after, SubscriptionDesc) and after.revision != revision:
                 self.services.jobs.restart(after.job_number)
             elif isinstance(after, ExtensionDesc) and after.name in JOB_RUNNING_EXTENSIONS:
                 self.services.notifications.send(NO_DATABASE, [Notification(0, INSTALLATIONS_CHANNEL, "")])
@@ -650,11 +655,6 @@ class Block:
         self.writes_refused = savepoint.writes_refused
         self.state.recover()
         return savepoint
-
-
-def read_write_on_standby() -> FeatureNotSupportedError:
-    """Return PostgreSQL's error for READ WRITE on a standby."""
-    return FeatureNotSupportedError("cannot set transaction read-write mode during recovery")
 
 
 @contextmanager

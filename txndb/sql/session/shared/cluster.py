@@ -72,6 +72,13 @@ class ClusterControl(Protocol):
     def setting_change(self, name: str, text: str | None) -> PolicyChange:
         """Check the value of a cluster setting."""
 
+    @property
+    def is_cron_enabled(self) -> bool:
+        """The setting `cron.enabled`, as this node has last heard of it."""
+
+    async def confirm_cron_enabled(self) -> bool:
+        """Read that setting. A node that has been away may not have heard of a change yet."""
+
     def zone_change(self, table_id: int, options: Mapping[str, str | None]) -> PolicyChange:
         """Check a table's replica placement options (its zone), or the cluster's defaults for table id 0.
 

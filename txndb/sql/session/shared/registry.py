@@ -131,7 +131,7 @@ class Sessions:
         """Collect the activity of the whole cluster."""
         return ClusterActivity(self.states()) if self.peers is None else await self.peers.survey()
 
-    def on_site_role(self) -> None:
+    def on_site_role(self, _is_standby: bool) -> None:
         for session in self.here:
             session.on_site_role()
 

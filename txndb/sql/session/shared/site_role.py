@@ -8,8 +8,12 @@ catalog (`CatalogUse`).
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from txndb.sql.catalog.snapshot import Catalog
+
+SITE_ROLE_CHANNEL: Final = "site role"
+"""Tells idle nodes of a demotion or a promotion. Its notifications belong to no database."""
 
 
 class SiteRole:
@@ -18,8 +22,8 @@ class SiteRole:
     def __init__(self) -> None:
         self.is_standby = False
         self._version = 0
-        self.listeners: list[Callable[[], None]] = []
-        """They are called after a demotion or a promotion."""
+        self.listeners: list[Callable[[bool], None]] = []
+        """They are called with `is_standby` after a demotion or a promotion."""
 
     def on_catalog(self, catalog: Catalog) -> None:
         """Take note of a committed catalog of any version."""
@@ -29,4 +33,4 @@ class SiteRole:
         if self.is_standby != (catalog.standby is not None):
             self.is_standby = not self.is_standby
             for listener in self.listeners:
-                listener()
+                listener(self.is_standby)
