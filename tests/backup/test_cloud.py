@@ -258,6 +258,7 @@ def test_each_store_lists_reads_and_deletes_files_and_reports_a_refused_one(
         for name in ("a", "b/c"):
             await location.write(name, b"data")
         assert (await location.names(), await location.names("b")) == (["a", "b"], ["c"])
+        assert "a" in await location.names_after("0")
         cloud.refusal = lambda method, _: faults.pop() if method == "DELETE" and faults else None
         for _ in range(2):
             await location.delete("b/c")

@@ -264,6 +264,7 @@ def test_failed_full_backup_is_reported_and_repeated_while_increments_go_on(monk
     is_refused = False
     until(world, lambda: not problem(world))
     assert world.at(1, "SHOW BACKUPS IN 'b' WITH check_files")[0][1] == "full"
+    until(world, lambda: sum(name.endswith("/started") for name in files(world)) == 1)
 
 
 def test_retention_keeps_its_period_and_what_a_paused_restore_needs():

@@ -177,10 +177,10 @@ def test_every_moment_of_a_merged_chain_equals_the_source(seed, monkeypatch):
         run_random_statements(world, rng, session, 25, note_moment)
         note_moment()
         at = catch_up(world) and max(moments)
-        for checkpoint_count in (0, rng.randrange(12)):
+        for checkpoint_count in (1, 2 + rng.randrange(12)):
             restoring, target = world.run(open_restore(archive, at)), Target(moments[at][1], checkpoint_count)
             world.run(target.copy(restoring))
-            begun.append((at, restoring if not checkpoint_count else None, target))
+            begun.append((at, restoring if checkpoint_count == 1 else None, target))
     names = {link.name for link in links(world)}
     until(world, lambda: not names <= {link.name for link in links(world)})
     for at, restoring, target in [*begun, *((at, None, Target(moments[at][1], 0)) for at in moments)]:
@@ -207,6 +207,23 @@ def check_order(versions):
     for (key, at, _), (next_key, next_at, _) in zip(versions, versions[1:], strict=False):
         assert next_key not in ended and (next_key != key or next_at < at)
         ended |= {key} - {next_key}
+
+
+def test_restore_keeps_its_full_backup_if_a_newer_one_is_completed_before_it_resumes():
+    world = LeaseWorld(started=1, machines=1)
+    world.at(1, "CREATE TABLE t AS SELECT 1", f"{SCHEDULE} FULL BACKUP '2 seconds'")
+    catch_up(world)
+    world.at(1, "DELETE FROM t")
+    until(world, lambda: len(fulls(world)) == 2)
+    at, archive, newer = catch_up(world), archive_of(world), fulls(world)[1].name + MANIFEST
+    world.at(1, "PAUSE SCHEDULE c")
+    state = world.run(source_state(world.node(1), at, set()))
+    manifest = files(world).pop(newer)
+    del files(world)[newer.replace(MANIFEST, "/done")]
+    target = Target(state[1], 1)
+    assert not world.run(target.copy(world.run(open_restore(archive, at)))) and any(target.rows.values())
+    files(world)[newer] = manifest
+    world.run(check(world.run(open_restore(archive, at)), target, *state))
 
 
 def test_database_and_table_are_restored_as_of_a_moment_inside_a_merged_increment():

@@ -56,6 +56,15 @@ def test_a_missing_s3_object_is_reported_like_a_missing_file(bucket):
     assert caught.value.message == f"could not read {bucket}/gone: No such file or directory"
 
 
+def test_listing_of_s3_can_begin_after_a_name_and_omits_the_files_in_directories(bucket):
+    async def run():
+        for name in ("offset/a", "offset/b", "offset/b/c", "offset/d", "offset-other"):
+            await open_location(bucket).write(name, b"")
+        return await open_location(f"{bucket}/offset").names_after("a")
+
+    assert asyncio.run(run()) == ["b", "d"]
+
+
 @pytest.mark.process
 def test_cluster_backup_in_s3_is_restored_into_a_new_cluster(bucket, tmp_path):
     with LocalCluster(tmp_path / "old", 1) as old, LocalCluster(tmp_path / "new", 1) as new:

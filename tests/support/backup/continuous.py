@@ -22,6 +22,7 @@ def short_periods(monkeypatch):
     """Merge after seconds instead of minutes, and keep row versions for long enough to survive a failover."""
     monkeypatch.setattr(merges, "PERIODS_US", (2_000_000, 4_000_000, 8_000_000))
     monkeypatch.setattr(merges, "DELAY_US", 500_000)
+    monkeypatch.setattr(merges, "LEFTOVER_US", 2_000_000)
     monkeypatch.setattr(continuous_fulls, "RETRY_US", 1_000_000)
     limits = NodeLimits(versions_us=3_000_000, backup_hold_us=12_000_000, job_claim_us=2_000_000)
     monkeypatch.setattr(process, "_SHORT_LIMITS", limits)

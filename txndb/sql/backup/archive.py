@@ -498,8 +498,8 @@ class Archive:
             for link in links:
                 cause = self.faults.get(link.name, cause)
                 if any(start < link.at <= end or link.is_full for start, end in restorable):
-                    continue
-                if cause is None and any(start < link.at <= end for start, end in begun):
+                    cause = self.faults.get(link.name)
+                elif cause is None and any(start < link.at <= end for start, end in begun):
                     leading.add(link.name)
                 elif link.name not in deleted:
                     self.faults.setdefault(link.name, cause or no_base_error(link.name))

@@ -43,6 +43,21 @@ def _needed(links: list[Link], kept: list[Link], uses: Sequence[Use]) -> set[Lin
     } | kept_links
 
 
+def _may_have_expired(old: list[Link]) -> bool:
+    return any(link.is_full for link in old[1:])
+
+
+async def delete_failed_fulls(
+    archive: Archive, newest: Manifest, cutoff: int, fence: Callable[[], Awaitable[Sequence[Use]]]
+) -> None:
+    """Delete the files of the schedule's full backups before `cutoff` that have failed, if the listing has any."""
+    if any(link.at < cutoff for link in links_among(archive.unfinished)):
+        running = {use.name for use in await fence()}
+        await archive.names()
+        failed = [name for name in archive.unfinished if name not in running]
+        await delete_failed(archive, newest, cutoff, failed, fence)
+
+
 class LinkRetention:
     """The retention of one run of a continuous schedule."""
 
@@ -58,16 +73,18 @@ class LinkRetention:
         fence: Callable[[], Awaitable[Sequence[Use]]],
         note_fault: Callable[[str, BadFileError], Awaitable[None]],
     ) -> None:
-        """Delete the expired backups, after reading back the chain of `newest`, and the files of failed full backups.
+        """If the archive's latest listing has expired backups, read back the chain of `newest`, and delete them.
 
         `fence` returns what jobs are using, and raises once this job must stop. `note_fault` gets the chain's damage.
         """
+        prefix = name_prefix(cutoff)
+        if not _may_have_expired(
+            links_among(name for name in archive.listed if name[: len(prefix)] <= prefix)
+        ):
+            return
         # A job that ends after the listing is in neither the listing nor a later answer of `fence`.
         uses = list(await fence())
-        prefix = name_prefix(cutoff)
         old = links_among(name for name in await archive.names() if name[: len(prefix)] <= prefix)
-        unfinished = [name for name in archive.unfinished if all(name != use.name for use in uses)]
-        await delete_failed(archive, newest, cutoff, unfinished, fence)
         self._is_own = {link.name: self._is_own[link.name] for link in old if link.name in self._is_own}
         fulls = await self._own_among(archive, newest, [link for link in old if link.is_full])
         if not fulls:

@@ -26,6 +26,7 @@ from msgspec.structs import replace
 from txndb.encoding.locations import IndexLocation
 from txndb.exceptions import SnapshotTooOldError, SqlError
 from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
+from txndb.resources.limits import SCAN_PAGE_BYTES_MAX
 from txndb.sql.backup.archive import (
     CATALOG_INDEX,
     Archive,
@@ -37,7 +38,7 @@ from txndb.sql.backup.archive import (
     decode_page,
 )
 from txndb.sql.backup.history import has_mark_of
-from txndb.sql.backup.links import Link, link_name, links_among, path_back
+from txndb.sql.backup.links import Link, link_name, links_among, name_prefix, path_back
 from txndb.sql.backup.memory import BackupMemory
 from txndb.sql.backup.retention import delete_files, delete_increment
 from txndb.storage.history import PAIRS_MAX, Version
@@ -52,10 +53,9 @@ MERGED_BYTES_MAX = 4 * 1024 * 1024
 LOOKBACK_US: Final = 26 * 3600 * 1_000_000
 """Older increments are left as they are, so that a new run need not read all manifests."""
 LEFTOVER_US = 600_000_000
-"""The files of an increment without a manifest are deleted once the schedule is this far past it."""
+"""The files of a backup without a manifest are deleted once the schedule is this far past it."""
 MERGE_COPIES: Final = 8
 """Decoded versions take several times the memory of their pages."""
-_PAGE_BYTES: Final = 512 * 1024
 
 
 class _Summary(NamedTuple):
@@ -88,7 +88,7 @@ def _merge_index(pages: list[bytes]) -> Iterator[bytes]:
         key, at, value = version
         if key == last_key and at >= last_at:  # A whole copy repeats a version of an earlier part.
             continue
-        if len(merged) == PAIRS_MAX or size_bytes >= _PAGE_BYTES:
+        if len(merged) == PAIRS_MAX or size_bytes >= SCAN_PAGE_BYTES_MAX:
             yield msgspec.msgpack.encode(merged)
             merged = []
             size_bytes = 0
@@ -101,8 +101,8 @@ def _merge_index(pages: list[bytes]) -> Iterator[bytes]:
 
 
 def _exact_path(links: list[Link], last: Link) -> list[Link]:
-    """Return the recent increments that lead to `last` by exact links, oldest first."""
-    path = path_back(links, last.at - make_timestamp(LOOKBACK_US), last.at)
+    """Return the increments that lead to `last` by exact links, oldest first."""
+    path = path_back(links, 0, last.at)
     exact: list[Link] = []
     for link in reversed(path):
         if link.at != (exact[-1].since if exact else last.at):
@@ -163,7 +163,8 @@ class Merger:
         self._summaries = {name: kept for name, kept in self._summaries.items() if name in listed}
         self._is_deletable = {name: kept for name, kept in self._is_deletable.items() if name in listed}
         self._deletion_error = None
-        links = await archive.location.run_blocking(partial(links_among, listed, last.history_name))
+        prefix = name_prefix(last.at - make_timestamp(LOOKBACK_US))
+        links = links_among((name for name in archive.listed if name > prefix), last.history_name)
         path = _exact_path([link for link in links if link.name not in self.damaged], last.link)
         if not path:
             return

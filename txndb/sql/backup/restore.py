@@ -9,10 +9,11 @@ that many of them change is written once.
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import aclosing, suppress
 from itertools import islice
+from operator import itemgetter
 from typing import Final
 
 import msgspec
@@ -21,6 +22,7 @@ from msgspec.structs import replace
 from txndb.encoding.locations import IndexLocation
 from txndb.exceptions import sql_error
 from txndb.exceptions.sqlstate import SqlState
+from txndb.resources.limits import SCAN_PAGE_BYTES_MAX
 from txndb.sql.backup.archive import CATALOG_INDEX, Archive, BadFileError, Manifest, Pages, decode_page
 from txndb.sql.backup.changed_functions import follow_changed_functions
 from txndb.sql.backup.configuration import Configuration
@@ -60,7 +62,11 @@ OBJECTS_AT_ONCE: Final = 50
 COMBINED_BYTES_MAX = 16 * 1024 * 1024
 """The rows of small increments are combined until their keys and values have this size."""
 SMALL_INCREMENT_BYTES = 8 * 1024 * 1024
-_PAGE_BYTES: Final = 512 * 1024
+"""A larger increment is ingested file by file, like a full backup."""
+_ROWS_AT_ONCE: Final = 256
+_ROUNDS_PER_CHECKPOINT: Final = 16
+_TIMESTAMP: Final = itemgetter(1)
+_KEY_AND_VALUE: Final = itemgetter(0, 2)
 Writes = list[tuple[bytes, bytes | None]]
 
 
@@ -76,6 +82,14 @@ class _AsOf:
             if at <= self._at and key != self.last_key:
                 self.last_key = key
                 yield key, value
+
+    def update(self, rows: dict[bytes, bytes | None], versions: list[Version]) -> None:
+        """Do the same as `rows.update(self.of(versions))`, without a loop in Python if no version is too new."""
+        if versions and versions[0][0] != self.last_key and max(map(_TIMESTAMP, versions)) <= self._at:
+            rows.update(map(_KEY_AND_VALUE, reversed(versions)))
+            self.last_key = versions[-1][0]
+        else:
+            rows.update(self.of(versions))
 
 
 class RestoreCheckpoint(msgspec.Struct, frozen=True):
@@ -349,6 +363,9 @@ class Restore:
         chain = await self._rest_of_chain(first)
         if first.file and not first.name:
             first = replace(first, name=chain[0].name)
+        elif first == RestoreCheckpoint() and chain[0].is_continuous:
+            # A later run must not begin with a newer full backup, which lacks the deletions since this one.
+            await save(RestoreCheckpoint(name=chain[0].name, through=chain[0].since))
         places = {backup.name: place for place, backup in enumerate(self._chain)}
         progress = self._archive.progress
         combined = _CombinedRows(moved, ingest, save)
@@ -371,6 +388,7 @@ class Restore:
             ]:
                 raise sql_error(SqlState.IO_ERROR, "the backup was replaced while it was being restored")
             is_small = not backup.has_whole_catalog and backup.page_bytes <= SMALL_INCREMENT_BYTES
+            await combined.reach(through)
             if not is_small:
                 await combined.flush()
             skipped = superseded.get(backup.name, ())
@@ -394,7 +412,6 @@ class Restore:
                     await save(
                         RestoreCheckpoint(place, number + 1, then.last_key, sha256, 0, backup.name, through)
                     )
-            await combined.reach(backup.at)
             progress.parts_done += 1
 
         progress.parts_total = max(len(self._chain), len(chain))
@@ -403,6 +420,7 @@ class Restore:
         progress.bytes_done = progress.bytes_total - size_of(chain)
         if chain:
             await self._visit(chain, first.through or chain[0].since, copy_backup)
+        await combined.reach(self._at)
         await combined.flush()
 
 
@@ -419,7 +437,10 @@ class _CombinedRows:
         self._ingest = ingest
         self._save = save
         self._rows: dict[IndexLocation, dict[bytes, bytes | None]] = {}
-        self._size_bytes = 0
+        self._size_bytes: Counter[IndexLocation] = Counter()
+        self._repeated: set[IndexLocation] = set()
+        """The indexes in which many changes were to keys that had changed before."""
+        self._ingest_count = 0
         self._through = 0
 
     async def add(self, then: _AsOf, pages: Pages) -> None:
@@ -427,36 +448,55 @@ class _CombinedRows:
             rows = self._rows.setdefault(index, {})
             versions = decode_page(page)
             count = len(rows)
-            rows.update(then.of(versions))
-            self._size_bytes += (len(rows) - count) * len(page) // max(1, len(versions))
+            then.update(rows, versions)
+            new_count = len(rows) - count
+            self._size_bytes[index] += new_count * len(page) // max(1, len(versions))
+            if 2 * new_count < len(versions):
+                self._repeated.add(index)
             await asyncio.sleep(0)
 
     async def reach(self, through: int) -> None:
-        """Note that all backups up to a time have been added or ingested."""
+        """Note that all backups up to a time have been added or ingested, and make room for the next.
+
+        Rows that are likely to change again stay for some more rounds. There is no checkpoint until they leave too.
+        """
         self._through = through
-        if self._size_bytes >= COMBINED_BYTES_MAX:
+        if self._size_bytes.total() < COMBINED_BYTES_MAX:
+            return
+        self._ingest_count += 1
+        repeated_bytes = sum(self._size_bytes[index] for index in self._repeated)
+        if self._ingest_count == _ROUNDS_PER_CHECKPOINT or repeated_bytes > COMBINED_BYTES_MAX * 3 // 4:
             await self.flush()
+        else:
+            await self._ingest_rows(self._rows.keys() - self._repeated)
 
     async def flush(self) -> None:
-        if not self._rows:
-            return
-        pages = self._pages()
+        """Ingest all rows, and save a checkpoint."""
+        if self._rows or self._ingest_count:
+            await self._ingest_rows(self._rows.keys())
+            self._repeated.clear()
+            self._ingest_count = 0
+            await self._save(RestoreCheckpoint(through=self._through))
+
+    async def _ingest_rows(self, indexes: Iterable[IndexLocation]) -> None:
+        pages = self._pages(sorted(indexes))
         while group := list(islice(pages, PAGES_SENT)):
             await self._ingest(group)
-        self._rows = {}
-        self._size_bytes = 0
-        await self._save(RestoreCheckpoint(through=self._through))
 
-    def _pages(self) -> Iterator[Writes]:
+    def _pages(self, indexes: list[IndexLocation]) -> Iterator[Writes]:
+        """Remove the rows of some indexes, and yield them in key order. Small indexes share a page."""
         page: Writes = []
         size_bytes = 0
-        for old, rows in sorted(self._rows.items()):
-            new = self._moved[old]
-            for key in sorted(rows):
-                if new_key := moved_key(old, new, key):
-                    page.append((new_key, value := rows[key]))
-                    size_bytes += len(key) + len(value or b"")
-                if len(page) >= PAIRS_MAX or size_bytes >= _PAGE_BYTES:
+        for old in indexes:
+            rows = self._rows.pop(old)
+            del self._size_bytes[old]
+            keys = sorted(rows)
+            for first in range(0, len(keys), _ROWS_AT_ONCE):
+                some_keys = keys[first : first + _ROWS_AT_ONCE]
+                values = list(map(rows.__getitem__, some_keys))
+                page += _moved_rows(zip(some_keys, values, strict=True), old, self._moved[old])
+                size_bytes += sum(map(len, filter(None, values)))
+                if len(page) >= PAIRS_MAX or size_bytes >= SCAN_PAGE_BYTES_MAX:
                     yield page
                     page = []
                     size_bytes = 0

@@ -47,7 +47,7 @@ from txndb.sql.backup.history import (
     read_recovered_us,
     record_recovery,
 )
-from txndb.sql.backup.link_retention import LinkRetention, Use
+from txndb.sql.backup.link_retention import LinkRetention, Use, delete_failed_fulls
 from txndb.sql.backup.links import HistoryName, link_name, links_among, name_prefix
 from txndb.sql.backup.memory import BackupMemory
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, schedule_protected_timestamp_key
@@ -396,9 +396,12 @@ class _ContinuousRun:
             self._claim.fenced_timestamp,
         )
         archive = merger.archive
-        await archive.names(finds_all_lost=False)
+        await archive.names()
         try:
             await merger.run(last)
+            await delete_failed_fulls(
+                archive, last, last.at - make_timestamp(merges.LEFTOVER_US), self._read_uses
+            )
             if self._schedule.retention_us and self._fulls.has_base:
                 cutoff = make_timestamp(max(0, physical_us(Timestamp(last.at)) - self._schedule.retention_us))
                 await self._retention.delete_expired(

@@ -7,11 +7,12 @@ it. It is due at the schedule's times, and whenever none leads to the last incre
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import Final
 
 from msgspec.structs import replace
 
 from txndb.sql.backup.archive import Archive, Manifest
-from txndb.sql.backup.links import Link, bases_of, link_name, links_among
+from txndb.sql.backup.links import Link, bases_of, link_name, links_among, name_prefix
 from txndb.sql.job_types.backup_job import BackupDetails, BackupPlan
 from txndb.sql.job_types.job_runner import new_record, store_job
 from txndb.sql.jobs.claims import Claim, ClaimLostError
@@ -21,11 +22,14 @@ from txndb.sql.session.shared.services import SqlServices
 from txndb.txn.api import Txn
 
 RETRY_US = 30_000_000
-"""The pause after a full backup that has failed or was canceled."""
+"""The pause after a full backup that has failed or was canceled. It doubles with each further one."""
+RETRY_MAX_US: Final = 3600 * 1_000_000
 
 
-def _bases(archive: Archive, last: Manifest, damaged: Collection[str]) -> list[Link]:
-    names = [name for name in archive.listed if name not in damaged]
+def _bases(archive: Archive, last: Manifest, damaged: Collection[str], since: int = 0) -> list[Link]:
+    """Return the listed full backups from `since` on that lead to `last`, the latest first."""
+    prefix = name_prefix(since)
+    names = [name for name in archive.listed if name > prefix and name not in damaged]
     return bases_of(links_among(names, last.history_name), last.at)
 
 
@@ -47,6 +51,7 @@ class FullBackups:
         """Whether those two need not be read again, unless the job is active."""
         self._forgotten_count = 0
         self._forgotten_us = 0
+        self._attempt_count = 0
         self._failure: JobError | None = None
 
     @property
@@ -62,7 +67,7 @@ class FullBackups:
 
     def check_base(self, archive: Archive, last: Manifest, damaged: Collection[str]) -> None:
         """Look for a base again if the archive's latest listing does not lead from the known one to `last`."""
-        if self._base is not None and self._base.link not in _bases(archive, last, damaged):
+        if self._base is not None and self._base.link not in _bases(archive, last, damaged, self._base.at):
             self._is_current = False
 
     async def start_if_due(
@@ -79,8 +84,14 @@ class FullBackups:
                 return self._failure
             self._base = base
             self._is_current = True
-        if not self._is_job_active and self._is_due(last):
+        if self._is_job_active:
+            return self._failure
+        if not self._is_due(last):
+            self._failure = None
+            self._attempt_count = 0
+        elif not self._is_pausing():
             self._is_current = False
+            self._attempt_count += 1
             await self._start(last)
         return self._failure
 
@@ -93,6 +104,8 @@ class FullBackups:
         if (schedule := await read_schedule(snapshot, self._schedule.id)) is None:
             raise ClaimLostError
         job = self._job = await read_job(snapshot, schedule.full_job_id)
+        if job is not None and job.status is Status.SUCCEEDED:
+            self._attempt_count = 0
         if job is not None and job.is_finished:
             self._failure = job.error and replace(
                 job.error, message=f"the full backup, job {job.id}, did not succeed: {job.error.message}"
@@ -103,21 +116,19 @@ class FullBackups:
         return await anext(archive.intact(link.name for link in _bases(archive, last, damaged)), None)
 
     def _is_due(self, last: Manifest) -> bool:
-        now_us = self._services.wall_us()
-        job = self._job
-        has_failed = job is not None and job.status is not Status.SUCCEEDED
-        if (
-            job
-            and has_failed
-            and job.created_us > self._forgotten_us
-            and 0 <= now_us - job.finished_us < RETRY_US
-        ):
-            return False
         if self._base is None or self._base.schedule != self._schedule.id:
             return True
-        if self._base.at == last.at:
+        if self._base.at == last.at or last.is_last:
             return False
-        return not last.is_last and self._schedule.needs_full(self._base.wall_times_us[1], now_us)
+        return self._schedule.needs_full(self._base.wall_times_us[1], self._services.wall_us())
+
+    def _is_pausing(self) -> bool:
+        """Return whether a full backup has failed lately. One of an earlier history had to fail, and does not count."""
+        job = self._job
+        if job is None or job.status is Status.SUCCEEDED or job.created_us <= self._forgotten_us:
+            return False
+        pause_us = min(RETRY_US << max(0, self._attempt_count - 1), RETRY_MAX_US)
+        return 0 <= self._services.wall_us() - job.finished_us < pause_us
 
     async def _start(self, last: Manifest) -> None:
         services = self._services

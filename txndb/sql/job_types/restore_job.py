@@ -18,7 +18,7 @@ from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import make_timestamp
 from txndb.sql.backup.archive import LISTINGS_MAX, MANIFEST, Archive, BadFileError, Manifest
 from txndb.sql.backup.latest_privileges import LatestPrivileges
-from txndb.sql.backup.links import links_among, name_prefix, parse_link
+from txndb.sql.backup.links import is_increment_name, links_among, name_prefix, parse_link
 from txndb.sql.backup.request import RestoreRequest
 from txndb.sql.backup.restore import Restore, RestoreCheckpoint, assign_ids, moved_indexes
 from txndb.sql.backup.selection import Selection
@@ -82,16 +82,15 @@ class RestoreDetails(LocationDetails, kw_only=True):
 
 async def find_covering_backup(archive: Archive, wall_us: int | None) -> tuple[Manifest, int]:
     """Return the backup that covers a wall time, or else the latest backup, with the timestamp to restore."""
-    while True:
+    for _ in range(LISTINGS_MAX - 1):
+        names = await archive.require_names()
         try:
-            return await _find_among(archive, await archive.require_names(), wall_us)
-        except BadFileError:
-            deleted = [
-                name for name, error in archive.faults.items() if await archive.was_deleted(name, error)
-            ]
-            if not deleted:
+            return await _find_among(archive, names, wall_us)
+        except SqlError:
+            if not any(map(is_increment_name, names)):
                 raise
-            archive.faults.clear()
+        archive.faults.clear()  # A merge may have replaced the increment.
+    return await _find_among(archive, await archive.require_names(), wall_us)
 
 
 async def _find_among(archive: Archive, names: list[str], wall_us: int | None) -> tuple[Manifest, int]:

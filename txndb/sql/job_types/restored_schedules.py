@@ -49,7 +49,9 @@ async def prepare_schedules(session: Session, archive: Archive, saved: list[Save
             continue
         owner = replace(schedule.owner, node=owner_of(session).node)
         prepared.append(
-            replace(schedule, owner=owner, details=msgspec.msgpack.encode(details), last_job_id=0)
+            replace(
+                schedule, owner=owner, details=msgspec.msgpack.encode(details), last_job_id=0, full_job_id=0
+            )
         )
         session.notice(
             "NOTICE",
