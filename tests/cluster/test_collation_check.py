@@ -2,63 +2,24 @@
 
 from __future__ import annotations
 
-from contextlib import contextmanager, nullcontext
-from unittest import mock
-
 import pytest
 
+from tests.support.cluster.collated_indexes import (
+    fingerprints,
+    restart_all,
+    world_with_index,
+)
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.sql.other_icu import change_finnish_keys
-from txndb.cluster.collations import REPORT, CollationMonitor, CollationReport
+from txndb.cluster.collations import REPORT, CollationReport
 from txndb.exceptions import TxndbError
-from txndb.sql.catalog import key_versions
 from txndb.sql.collation_check import SAMPLE_WAIT_S, CollationCheck
-
-
-@contextmanager
-def without_fingerprints():
-    """Build indexes as releases before 0.10 did. They cannot be frozen, because their keys depend on the library."""
-    with (
-        mock.patch.object(key_versions, "local_fingerprint", return_value=""),
-        mock.patch.object(CollationMonitor, "has_work", return_value=False),
-        mock.patch.object(CollationMonitor, "before_session"),
-    ):
-        yield
-
-
-def world_with_index(*statements: str, is_old: bool = False, row_count: int = 1) -> LeaseWorld:
-    with without_fingerprints() if is_old else nullcontext():
-        world = LeaseWorld()
-        world.at(
-            1,
-            'CREATE TABLE t (k int PRIMARY KEY, s text COLLATE "fi-x-icu" UNIQUE)',
-            f"INSERT INTO t SELECT i, 1000 + i FROM generate_series(1, {row_count}) i",
-            *statements,
-        )
-        assert any(fingerprints(world)) != is_old
-    return world
-
-
-def restart_all(world: LeaseWorld) -> None:
-    for host in world.hosts:
-        host.kill()
-    for host in world.hosts:
-        host.start()
-    world._until(lambda: all(host.ready for host in world.hosts))
 
 
 def assert_insert_is_refused(world: LeaseWorld, text: str, code: str) -> None:
     with pytest.raises(TxndbError) as raised:
         world.at(3, f"INSERT INTO t VALUES (0, '{text}')")
     assert raised.value.code == code
-
-
-def fingerprints(world: LeaseWorld) -> list[str]:
-    world.at(1, "TABLE t")
-    catalog = world.node(1).sql.leases.current_catalog()
-    return [
-        index.collation_fingerprint for index in catalog.table(catalog.database("defaultdb").id, "t").indexes
-    ]
 
 
 @pytest.mark.parametrize("is_old", [True, False])

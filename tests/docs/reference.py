@@ -22,6 +22,7 @@ from txndb.sql.catalog.without_effect import declarations, is_setting_without_ef
 from txndb.sql.functions import registry
 from txndb.sql.functions.definition import Aggregate, Operator, SetFunction, WindowFunction
 from txndb.sql.functions.refused import REFUSED
+from txndb.sql.replication.recovery_functions import recovery_functions
 from txndb.sql.session.shared.abort_causes import CAUSES_BY_SQLSTATE, AbortCause
 from txndb.sql.system import catalog_functions
 from txndb.sql.system.relations import no_rows
@@ -137,7 +138,7 @@ def functions():
         brackets are optional. Forms with a syntax of their own, such as CASE and EXTRACT, are in [SQL
         support](sql.md). [`txndb_partitions`](statements.md#txndb_partitions) has its own section.""",
         *(builtins_section(*one) for one in core.items() if one[1]),
-        builtins_section("System information", catalog_functions()),
+        builtins_section("System information", [*catalog_functions(), *recovery_functions(kv=None)]),
         *(builtins_section(*one) for one in sorted(extensions.items())),
         "## Functions that are refused\n\nThese functions fail with 0A000.",
         table(("Functions", "Reason"), [(", ".join(names), reason) for reason, names in refused.items()]),
@@ -231,7 +232,7 @@ def settings():
 
     def cluster_rows(kinds, defaults):
         return [
-            (code(name), code(setting.show(getattr(defaults, name))), setting.expected)
+            (code(name), code(setting.show(getattr(defaults, name.replace(".", "_")))), setting.expected)
             for name, setting in kinds.items()
         ]
 

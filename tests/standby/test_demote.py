@@ -1,5 +1,7 @@
 """ALTER CLUSTER DEMOTE ends all writers on all nodes (rule J23)."""
 
+import asyncio
+
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
@@ -55,6 +57,8 @@ def test_nothing_commits_after_a_demotion_under_load(fault):
             except TxndbError as error:
                 if error.code == "25006":
                     return
+            if fault != "none":  # The demotion then takes seconds of virtual time.
+                await asyncio.sleep(0.2)
 
     tasks = [world.start(write(world.connect(node), sql)) for node in (2, 3) for sql in statements]
     world.wait(0.02)

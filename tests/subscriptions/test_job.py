@@ -72,6 +72,18 @@ def pair():
         yield pair
 
 
+def test_subscription_rests_while_the_cluster_is_demoted(pair):
+    pair.subscribe()
+    pair.sub("ALTER SUBSCRIPTION s SET (disable_on_error = true)")
+    pair.pub("INSERT INTO t (v) SELECT generate_series(1, 10)")
+    pair.sub("ALTER CLUSTER DEMOTE")
+    pair.world.wait(8)
+    assert pair.sub("SELECT pid FROM pg_stat_subscription") == [(None,)]
+    pair.sub("ALTER CLUSTER PROMOTE")
+    pair.pub("DELETE FROM t WHERE k = 1")
+    pair.assert_same("t")
+
+
 def test_unique_violation_stops_the_subscription_until_the_failing_transaction_is_skipped(pair):
     pair.subscribe()
     pair.sub(

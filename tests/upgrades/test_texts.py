@@ -12,6 +12,7 @@ from tests.support.breadth import only_in_gate
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.frozen import frozen_rows, old_database, starting_as
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
+from tests.support.standby import PROMOTE, copied_data, demote
 from txndb.cluster.sql import layer
 from txndb.exceptions import SqlError
 from txndb.sql.catalog.descriptors import DEFAULTDB_ID
@@ -203,6 +204,20 @@ def test_conversion_ends_before_the_first_transaction_that_it_could_abort(monkey
         world = LeaseWorld()
     assert world.at(2, "TABLE v") == [(1,)]
     assert not texts.are_left(world.node(2).sql.leases.cached(None).catalog)
+
+
+def test_conversion_on_a_standby_waits_for_the_promotion(monkeypatch):
+    with monkeypatch.context() as patch, starting_as(4, VIEW_AND_INDEX):
+        patch.setattr(Upgrades, "has_work", lambda self: False)
+        world = LeaseWorld(started=1, machines=1)
+        last_state = demote(world)
+    world.wait(20)
+    assert world.at(1, "TABLE v") == [(1,)]
+    assert copied_data(world) == last_state
+    world.at(1, PROMOTE)
+    world.wait(20)
+    world.at(1, "TABLE v")
+    assert not texts.are_left(world.node(1).sql.leases.cached(None).catalog)
 
 
 def test_login_does_not_wait_for_a_conversion_that_is_held_up(monkeypatch):

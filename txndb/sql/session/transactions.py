@@ -26,6 +26,7 @@ from txndb.exceptions import (
     OverloadedError,
     RetryError,
     TxndbError,
+    best_effort,
 )
 from txndb.exceptions.retry_causes import RetryCause
 from txndb.primitives.ids import Timestamp
@@ -275,6 +276,11 @@ class Transactions:
                 self.context.committed_range_count = block.txn.committed_range_count
             if catalog_use.own_ddl:
                 self.after_ddl(block)
+                if catalog_use.changes_site_role:
+                    with (
+                        best_effort()
+                    ):  # The client hears of its own demotion or promotion in the same answer.
+                        await self.context.confirm_site_role()
             if writes_policy:
                 await self.context.services.admin.control.refresh_policy()
         except BaseException:

@@ -26,7 +26,7 @@ from txndb.primitives.ids import Timestamp
 from txndb.resources.limits import EXPORTED_SNAPSHOTS_MAX
 from txndb.sql.catalog.activity import TransactionCounts
 from txndb.sql.catalog.buckets import new_bucket_starts
-from txndb.sql.catalog.descriptors import ExtensionDesc, StandbyDesc, SubscriptionDesc, TableDesc
+from txndb.sql.catalog.descriptors import ExtensionDesc, SubscriptionDesc, TableDesc
 from txndb.sql.catalog.leases import Age
 from txndb.sql.catalog.open_objects import NONE_OPEN, OpenObjects, after_rollback
 from txndb.sql.catalog.snapshot import Catalog
@@ -506,14 +506,13 @@ class Block:
     def _wake_jobs(self) -> None:
         """Make the nodes react now to changed subscriptions, new extensions, a demotion or a promotion."""
         assert self.catalog_use.catalog is not None
-        is_standby = self.catalog_use.catalog.standby is not None
+        if self.catalog_use.changes_site_role:
+            self.services.notifications.send(NO_DATABASE, [Notification(0, SITE_ROLE_CHANNEL, "")])
+        if self.catalog_use.catalog.standby is not None:
+            return  # A copied subscription has the job number of another cluster.
         for before, after in self.catalog_use.changes():
             revision = before.revision if isinstance(before, SubscriptionDesc) else 0
-            if isinstance(before or after, StandbyDesc):
-                self.services.notifications.send(NO_DATABASE, [Notification(0, SITE_ROLE_CHANNEL, "")])
-            elif is_standby:
-                continue  # A copied subscription has the job number of another cluster.
-            elif isinstance(after, SubscriptionDesc) and after.revision != revision:
+            if isinstance(after, SubscriptionDesc) and after.revision != revision:
                 self.services.jobs.restart(after.job_number)
             elif isinstance(after, ExtensionDesc) and after.name in JOB_RUNNING_EXTENSIONS:
                 self.services.notifications.send(NO_DATABASE, [Notification(0, INSTALLATIONS_CHANNEL, "")])

@@ -709,6 +709,12 @@ class CatalogUse:
         assert self.base is not None and self.catalog is not None
         return self.catalog.changes_since(self.base)
 
+    @property
+    def changes_site_role(self) -> bool:
+        """Whether the transaction's DDL makes the cluster a standby, or a primary."""
+        assert self.base is not None and self.catalog is not None
+        return self.base.standby != self.catalog.standby
+
     # --- ending
 
     def rollback_to(self, mark: CatalogMark) -> None:

@@ -131,10 +131,6 @@ class Sessions:
         """Collect the activity of the whole cluster."""
         return ClusterActivity(self.states()) if self.peers is None else await self.peers.survey()
 
-    def on_site_role(self, _is_standby: bool) -> None:
-        for session in self.here:
-            session.on_site_role()
-
     def signal_here(self, process_id: int, *, terminate: bool) -> bool:
         """Signal a session on this node, and return whether it exists."""
         targets = [session for session in self.here if session.process_id == process_id]

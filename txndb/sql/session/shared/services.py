@@ -210,7 +210,7 @@ class SqlServices:
         self._register_functions()
         self.sessions = Sessions()
         budget.holders = self.sessions.here
-        self.site_role = SiteRole()
+        self.site_role = SiteRole(self._on_site_role)
         self.lease_waiters: set[asyncio.Task[Any] | None] = set()
         """The tasks that wait for a catalog lease."""
         self.scheduler = Scheduler(monotonic_us)
@@ -253,7 +253,6 @@ class SqlServices:
         self.ordered_sequences = OrderedSequences(self.sequences, host.spawn)
         self.locks = AdvisoryLockTable(kv, self.host, self._wake_lock_waiters)
         self.jobs = JobRegistry(kv, self.host, wall_us)
-        self.site_role.listeners += self.sessions.on_site_role, self.jobs.on_site_role
         self._shared: dict[type, object] = {}
         self.orphaned_counters = OrphanedCounters(kv)
         self._taken_sessions: set[int] = set()
@@ -262,9 +261,14 @@ class SqlServices:
         """The ids of the databases in which this process has already dropped the temporary tables left from before the
         node restarted.
         """
-        self.site_role.listeners.append(lambda _: self.swept.clear())  # A standby drops no temporary tables.
         self.last_session = 0
         self._last_transaction_number = 0
+
+    def _on_site_role(self, is_standby: bool) -> None:
+        for session in self.sessions.here:
+            session.on_site_role()
+        self.jobs.on_site_role(is_standby)
+        self.swept.clear()  # The sessions that have ended on a standby have left their temporary tables.
 
     def _register_functions(self) -> None:
         for function in (

@@ -19,11 +19,11 @@ SITE_ROLE_CHANNEL: Final = "site role"
 class SiteRole:
     """Follows the newest catalog that the node has read."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_change: Callable[[bool], None]) -> None:
+        """`on_change` is called with `is_standby` after a demotion or a promotion."""
         self.is_standby = False
         self._version = 0
-        self.listeners: list[Callable[[bool], None]] = []
-        """They are called with `is_standby` after a demotion or a promotion."""
+        self._on_change = on_change
 
     def on_catalog(self, catalog: Catalog) -> None:
         """Take note of a committed catalog of any version."""
@@ -32,5 +32,4 @@ class SiteRole:
         self._version = catalog.version
         if self.is_standby != (catalog.standby is not None):
             self.is_standby = not self.is_standby
-            for listener in self.listeners:
-                listener(self.is_standby)
+            self._on_change(self.is_standby)
