@@ -30,6 +30,7 @@ from txndb.sim.broken import (
     reclaim,
     routes,
     sql,
+    standby,
     stores,
     streams,
     subscriptions,
@@ -41,6 +42,7 @@ from txndb.sim.broken import (
 from txndb.sim.broken.variants import Variant
 
 _PARTS: Final = (
+    standby,
     raft,
     support,
     raftlog,

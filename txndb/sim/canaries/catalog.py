@@ -36,6 +36,7 @@ from txndb.sim.canaries.scenes import (
     SLOW_DISKS,
     SLOW_NETWORK,
     SNAPSHOTS,
+    STANDBY,
     STREAM,
     SUBSCRIPTION,
     TRUNCATING_RAFT,
@@ -791,6 +792,19 @@ CANARIES: Final = (
         caught_by="results of jobs",
     ),
     Canary("J13", "a run of a cron job commits after it was ended", scene=CRON, caught_by="results of jobs"),
+    *(
+        Canary(
+            rule, broken, scene=STANDBY.but(standby_ending=ending), caught_by="the comparison of two sites"
+        )
+        for rule, broken, ending in (
+            ("J18", "an index that enters the catalog is not copied whole", "PLANNED"),
+            ("J19", "a step's rows commit before its position", "PLANNED"),
+            ("J20", "a standby skips an increment that it cannot read", "PLANNED"),
+            ("J21", "a plain promotion goes on without reading the location", "PLAIN"),
+            ("J22", "a standby accepts its clients' writes", "PLANNED"),
+            ("J23", "a demotion leaves the open transactions running", "PLANNED"),
+        )
+    ),
     Canary(
         "snapshot-moment",
         "every read of a snapshot takes a timestamp of its own",

@@ -142,6 +142,7 @@ STREAM: Final = BACKGROUND.but(streams=True)
 SUBSCRIPTION: Final = BACKGROUND.but(subscribes=True)
 JOBS: Final = BACKGROUND.but("job", seconds=15.0)
 CRON: Final = BACKGROUND.but("cron", seconds=20.0)
+STANDBY: Final = BACKGROUND.but("pause", has_standby=True, seconds=10.0, fault_every_us=2_000_000)
 AT_REST: Final = BACKGROUND.but(seconds=0.1)
 
 

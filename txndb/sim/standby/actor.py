@@ -30,25 +30,35 @@ from txndb.sim.nemesis.scene import Scene
 from txndb.sim.options import WorldOptions
 from txndb.sim.schedule import Schedule
 from txndb.sim.seeds import derive
-from txndb.sim.standby.changes import DATABASE, SET_UP, draw_change, draw_transfer
+from txndb.sim.standby.changes import DATABASE, SET_UP, draw_change, draw_last_write, draw_transfer
 from txndb.sim.standby.comparison import read_as_client, read_stored, stored_difference
 from txndb.sim.standby.site import LATE_INGEST_S_MAX, FaultyBucket, Supervisor, second_site
-from txndb.sql.backup.archive import MANIFEST
+from txndb.sql.backup.archive import MANIFEST, decode_page
 from txndb.sql.backup.links import name_prefix
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, set_hold
+from txndb.sql.catalog.store import STANDBY_KEY
 from txndb.sql.ddl.index_data.garbage import collect_garbage
 from txndb.sql.jobs.standby_state import StandbyState, read_standby_state
 from txndb.sql.session.session import Session
+from txndb.storage.history import Period
 
 T = TypeVar("T")
 LOCATION: Final = "continuous"
 TIMEOUT_US: Final = 30_000_000
 CATCH_UP_S: Final = 120.0
-FAULT_KINDS: Final = (
-    *("kill", "kill_leader", "power", "pause", "pause", "pause_leader", "blackout"),
-    *("isolate", "isolate_first", "halves", "one_way", "clog", "reset", "stall", "full"),
+NODE_FAULTS: Final = (
+    "kill",
+    "kill_leader",
+    "power",
+    "pause",
+    "pause",
+    "pause_leader",
+    "blackout",
+    "stall",
+    "full",
 )
-"""The faults of the second site. None loses a machine for good."""
+LINK_FAULTS: Final = ("isolate", "isolate_first", "halves", "one_way", "clog", "reset")
+"""These are the faults of the second site. None loses a machine for good."""
 _HOLDER: Final = 999
 """The node id under which the source's versions are held."""
 _WRITES: Final = (
@@ -85,9 +95,8 @@ class StandbyActor:
         self._supervisor = Supervisor(self.hosts, derive(options.seed, "late ingests"), problem)
         own = replace(options, fault_lasts_us=rng.choice((500_000, 2_500_000)), schedule=None)
         self._scene = Scene(shared.loop, self.hosts, self.hosts[0].shared.network, own, rng)
-        self._nemesis = Nemesis(
-            self._scene, Schedule(shared.loop, own, "second site", FAULT_KINDS, 2_000_000)
-        )
+        kinds = NODE_FAULTS + LINK_FAULTS * (len(self.hosts) > 1)
+        self._nemesis = Nemesis(self._scene, Schedule(shared.loop, own, "second site", kinds, 2_000_000))
         self._has_faults = options.has_faults
         self._ending = Ending[options.standby_ending] if options.standby_ending else rng.choice(list(Ending))
         self._promotes_after_s = rng.random() * 1.5 * options.seconds
@@ -183,8 +192,26 @@ class StandbyActor:
                     f"at {state.position}, {query} returns {seen.get(query)} instead of {expected[query]}"
                 )
         self._counts["standby_compared"] += 1
-        if not is_recent:
+        if is_recent:
+            await self._compare_before_step(at)
+        else:
             await self._hold_versions(Timestamp(state.position))
+
+    async def _compare_before_step(self, at: Timestamp) -> None:
+        """Compare the last moment before the latest step, when all that does not belong to its commit has been done."""
+
+        async def read(session: Session) -> tuple[Timestamp, StandbyState | None]:
+            kv = session.services.kv
+            page = await kv.snapshot(at).history_page(
+                STANDBY_KEY, STANDBY_KEY + b"\0", Period(at, whole=True)
+            )
+            ((_, written_ts, _),) = decode_page(page.versions)
+            before_ts = Timestamp(written_ts - 1)
+            return before_ts, await read_standby_state(kv.snapshot(before_ts))
+
+        before_ts, state = await self._call(self.hosts, read)
+        if state is not None and state.position:
+            await self._compare_stored(before_ts, state)
 
     async def _compare_stored(self, at: Timestamp | None, state: StandbyState, source_ts: int = 0) -> None:
         source_ts = source_ts or state.position
@@ -227,9 +254,18 @@ class StandbyActor:
             self._supervisor.has_ingested.clear()
             with suppress(TimeoutError):  # A promotion is most interesting in the middle of a step.
                 await asyncio.wait_for(self._supervisor.has_ingested.wait(), 2.0)
-            with suppress(*_INTERRUPTIONS):
+            if (
+                self._has_faults and self._rng.random() < 0.5
+            ):  # The standby falls behind, and cannot catch up.
+                self._buckets[1].is_down = True
+                await asyncio.sleep(2.0)
+            try:
                 await self._promote()
                 return
+            except _INTERRUPTIONS as error:
+                self._reject_internal(error)
+            finally:
+                self._buckets[1].is_down = False
 
     async def _promote(self) -> None:
         async with self._writing:
@@ -241,12 +277,12 @@ class StandbyActor:
         """Demote the source while its clients write, promote the standby, and let the source write again."""
         writers = [
             asyncio.create_task(
-                self._repeat(0.01, lambda: self._run(self._first, draw_transfer(self._rng), idle_s=1.0))
+                self._repeat(0.01, lambda: self._run(self._first, draw_last_write(self._rng), idle_s=1.0))
             )
-            for _ in range(3)
+            for _ in range(5)
         ]
         try:
-            await asyncio.sleep(self._rng.random())
+            await asyncio.sleep(0.5 + self._rng.random())
             await self._persist("be demoted", lambda: self._run(self._first, [Ending.PLANNED.value]))
             self._ending = Ending.PLAIN
             await self._persist("promote", self._promote)
@@ -295,7 +331,7 @@ class StandbyActor:
         return max((name for name in self._files if name.endswith(MANIFEST)), default="")
 
     async def _disturb_location(self) -> None:
-        bucket = self._rng.choice(self._buckets)
+        bucket = self._rng.choice((*self._buckets, self._buckets[1]))
         kind = self._rng.choice(
             ("is down", "loses answers" if bucket is self._buckets[0] else "damages a file")
         )
@@ -306,7 +342,9 @@ class StandbyActor:
             if kind == "damages a file":
                 bucket.is_down = True  # The standby must not read the file before it is damaged.
                 await asyncio.sleep(1.5)
-                bucket.damaged.update(self._rng.sample(sorted(self._files)[-3:], 1))
+                bucket.damaged.update(
+                    self._rng.sample(sorted(name for name in self._files if name[0].isdigit())[-2:], 1)
+                )
                 bucket.is_down = False
             await asyncio.sleep(self._rng.random() * 3.0)
         finally:

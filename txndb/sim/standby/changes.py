@@ -16,6 +16,7 @@ SET_UP: Final = (
     "INSERT INTO rates VALUES (1, 0), (2, 0)",
     "CREATE TABLESPACE site_group WITH (bucket_count = 2)",
     "CREATE SEQUENCE tickets",
+    "CREATE TABLE t0 AS SELECT id, 0 AS v, 'first' AS note FROM accounts",
 )
 _CHANGES: Final = (
     "CREATE TABLE {table} (id serial PRIMARY KEY, v int, note text DEFAULT 'new')",
@@ -30,6 +31,8 @@ _CHANGES: Final = (
     "CREATE INDEX CONCURRENTLY ON {table} ((v + 1))",
     "DROP INDEX {table}_v_idx",
     "ALTER TABLE {table} ALTER v TYPE bigint USING v + 1",
+    "BEGIN; ALTER TABLE {table} ALTER v TYPE int USING v + 1; SELECT pg_sleep(0.7); COMMIT",
+    "BEGIN; ALTER TABLE ledger ALTER amount TYPE int USING amount + 1; SELECT pg_sleep(0.7); COMMIT",
     "ALTER TABLE {table} ADD extra{number} int DEFAULT {number}",
     "ALTER TABLE {table} SET TABLESPACE pg_default",
     "ALTER TABLE {table} RENAME TO {other}",
@@ -72,3 +75,9 @@ def draw_transfer(rng: Random) -> list[str]:
         f"INSERT INTO ledger (amount) VALUES ({amount})",
         "COMMIT",
     ]
+
+
+def draw_last_write(rng: Random) -> list[str]:
+    """Return a transaction for the time of a demotion. Some need neither a sequence nor a lock that others hold."""
+    note = ["BEGIN", "INSERT INTO ledger (number, amount) VALUES (0, 0)", "COMMIT"]
+    return rng.choice((note, note, draw_transfer(rng), draw_change(rng)))
