@@ -12,7 +12,6 @@ from txndb.exceptions import (
     InternalError,
     OutcomeUnknownError,
     QueryCanceledError,
-    SqlError,
     TxndbError,
     best_effort,
     log_if_internal,
@@ -30,6 +29,7 @@ from txndb.sql.catalog.slots import read_slots
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import NEXT_ID_KEY, encode_counter, write_changes
 from txndb.sql.job_types.backup_job import schedule_marker
+from txndb.sql.job_types.cron_switch import turn_cron_off
 from txndb.sql.job_types.job_runner import new_record, owner_of, showing_progress, store_job
 from txndb.sql.job_types.restore_job import find_covering_backup
 from txndb.sql.job_types.standby.steps import StandbyDetails, Stepper, change_standby, require_cluster_version
@@ -80,6 +80,7 @@ async def start_following(session: Session, archive: Archive, description: str) 
             location=address, marker=marker, key=key, full_backup=full.name, recovered_us=recovered_us
         )
         store_job(txn, record, details)
+        turn_cron_off(block)
         put_standby_state(txn, StandbyState(location=address, job_id=record.id, history=full.history_name))
         write_changes(txn, [mark := StandbyDesc()], ())
         block.catalog_use.set_catalog(catalog.with_changes([mark], ()))
@@ -161,7 +162,9 @@ def with_remedy(error: TxndbError) -> JobError:
     elif isinstance(error, BadFileError):
         remedy = f"Put the file back from a copy, or set up a new standby after the next full backup. {_NEW_STANDBY}"
     else:
-        remedy = _REMEDIES.get(error.code) or error.hint or "Remove the cause. The standby then goes on by itself."
+        remedy = (
+            _REMEDIES.get(error.code) or error.hint or "Remove the cause. The standby then goes on by itself."
+        )
     return replace(JobError.of(error), hint=remedy)
 
 
@@ -250,4 +253,6 @@ class _Follower:
             return True
 
         if await run(self._services.kv, store) and problem is not None:
-            self._services.statements.log(f"warning: the standby cannot advance: {problem.message}. {problem.hint}")
+            self._services.statements.log(
+                f"warning: the standby cannot advance: {problem.message}. {problem.hint}"
+            )
