@@ -108,7 +108,9 @@ def test_commands_for_the_standby_itself_work():
         world.execute(connection, "BEGIN", "TABLE t", "SET CLUSTER SETTING rebalance = on", ending)
         assert world.at(1, "SHOW CLUSTER SETTING rebalance") == [(value,)]
     assert code_of(world, connection, "BEGIN READ ONLY", "RESET CLUSTER SETTING rebalance") == "25006"
-    assert world.execute(world.connect(1, "template1"), "SELECT current_database()") == [("template1",)]
+    assert (
+        world.execute(world.connect(1, "template1"), "TABLE pg_largeobject_metadata") == []
+    )  # as pg_dumpall asks
     assert copied_data(world) == last_state
 
 

@@ -28,6 +28,7 @@ from txndb.exceptions import SqlError, sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import Acl, DatabaseDesc, ObjectKind
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.templates import database_or_template
 from txndb.sql.large_values import check_room, tracked
 from txndb.txn.api import Lock, ReadView, Span, Txn
 
@@ -97,8 +98,8 @@ class LargeObjectStore:
     @classmethod
     def of(cls, catalog: Catalog, database_id: int) -> LargeObjectStore:
         """Return the store of a session's database. Raise 3D000 if another session has dropped that."""
-        database = catalog.by_id(database_id)
-        if not isinstance(database, DatabaseDesc):
+        database = database_or_template(catalog, database_id)  # A standby cannot store template1.
+        if database is None:
             raise sql_error(SqlState.INVALID_CATALOG_NAME, "the current database has been dropped")
         return cls(database)
 
