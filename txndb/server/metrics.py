@@ -88,7 +88,7 @@ BY_SUBJECT: Final = {
     "Backup schedules": {
         "txndb_backup_schedule_age_seconds": "For each schedule, the time since its last success began, or +Inf.",
         "txndb_backup_schedule_paused": "1 while a schedule is paused.",
-        "txndb_backup_schedule_failing": "1 if the last run of a schedule that has ended failed or was canceled.",
+        "txndb_backup_schedule_failing": "1 if a schedule's last run failed, or a continuous one is hindered.",
     },
     "Logical replication": {
         "txndb_slot_lag_seconds": "For each slot, the age of the oldest change that its consumer may lack.",

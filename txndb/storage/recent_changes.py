@@ -10,7 +10,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import Final
 
-KEYS_MAX = 4_096
+KEYS_MAX = 16_384
 """An extent lists at most this many versions. If more have been written, scanning it costs little for each."""
 ENTRY_BYTES: Final = 80
 """The memory of a listed version, apart from the bytes of its key."""

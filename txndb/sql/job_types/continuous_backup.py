@@ -396,6 +396,7 @@ class _ContinuousRun:
             self._claim.fenced_timestamp,
         )
         archive = merger.archive
+        known_damage = set(merger.damaged)
         await archive.names()
         try:
             await merger.run(last)
@@ -408,6 +409,11 @@ class _ContinuousRun:
                     archive, last, cutoff, self._read_uses, merger.note_fault
                 )
         finally:
+            for name in sorted(merger.damaged.keys() - known_damage):
+                self._services.statements.log(
+                    f'warning: schedule "{self._schedule.label}" cannot use backup "{name}": '
+                    f"{merger.damaged[name].message}"
+                )
             self._fulls.check_base(archive, last, merger.damaged)
         return self._foreign_problem(merger, sequence, last)
 

@@ -64,7 +64,7 @@ class JobPoller:
         self._alarm.ring_in(self.busy_poll_us)
 
     async def poll_jobs(self) -> None:
-        active: set[int] = set()
+        active: dict[int, JobRecord] = {}
         installations: dict[int, int] = {}
         schedules: list[Schedule] = []
         snapshot = self.services.kv.snapshot()
@@ -74,7 +74,7 @@ class JobPoller:
                     installations[id_in_key(key)] = id_in_key(row)
                 elif key.startswith(ACTIVE_JOBS):
                     record = decode_job(row)
-                    active.add(record.id)
+                    active[record.id] = record
                     self._consider_job(record)
                 else:
                     schedules.append(schedule := decode_schedule(row))
@@ -84,7 +84,7 @@ class JobPoller:
         self._unreachable = {job_id: at for job_id, at in self._unreachable.items() if job_id in active}
         backup = await read_last_backup(self.services.kv.snapshot())
         self.services.jobs.last_backup_us = -math.inf if backup is None else backup.created_us
-        await self.services.jobs.schedules.refresh(snapshot, schedules)
+        await self.services.jobs.schedules.refresh(snapshot, schedules, active)
 
     async def poll_schedulers(self) -> None:
         """Poll all schedulers, even if one fails."""

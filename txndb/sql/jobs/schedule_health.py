@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import enum
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from types import MappingProxyType
 from typing import Final
 
 import msgspec
@@ -92,8 +93,13 @@ class ScheduleMonitor:
     def __init__(self) -> None:
         self._by_id: dict[int, ScheduleHealth] = {}
 
-    async def refresh(self, view: ReadView, schedules: Sequence[Schedule]) -> list[ScheduleHealth]:
-        """Update and return the health of `schedules`, which are all the schedules in the snapshot `view`."""
+    async def refresh(
+        self, view: ReadView, schedules: Sequence[Schedule], active: Mapping[int, JobRecord] = MappingProxyType({})
+    ) -> list[ScheduleHealth]:
+        """Update and return the health of `schedules`, which are all the schedules in the snapshot `view`.
+
+        `active` has the jobs that the caller has already read there, by id.
+        """
         by_id = {
             schedule.id: replace(self._by_id.get(schedule.id, ScheduleHealth(schedule)), schedule=schedule)
             for schedule in schedules
@@ -105,7 +111,8 @@ class ScheduleMonitor:
         }
         for health in by_id.values():
             if health.schedule.is_continuous:
-                health.lasting = await read_job(view, health.schedule.last_job_id)
+                job_id = health.schedule.last_job_id
+                health.lasting = active.get(job_id) or await read_job(view, job_id)
         if outdated:
             await _read_outcomes(view, outdated)
         self._by_id = by_id
