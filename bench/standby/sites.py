@@ -1,8 +1,10 @@
 """Measures a standby with two clusters of three processes, under transfers and occasional DDL.
 
 `loss` kills the whole first site at a random moment of each round, promotes the standby, and checks its total and its
-indexes. The exit status is 1 if a check fails. `cost` compares the first site's processor time for a transfer in
-alternating phases with the schedule running and paused, and the standby's processor time with the first site's.
+indexes. Every second promotion is forced, as if the location were gone too. The exit status is 1 if a check fails.
+
+`cost` compares the first site's processor time for a transfer in alternating phases with the schedule running and
+paused, and the standby's processor time with the first site's.
 
 The backups go to a temporary directory, or to a new prefix under `--location`. The nodes take the credentials for an
 object store from this process's environment.
@@ -58,7 +60,7 @@ async def catch_up(standby: LocalCluster) -> None:
             await asyncio.sleep(0.2)
 
 
-async def lose_site(sites: TwoSites, first: LocalCluster, second: LocalCluster, megabytes: int) -> SiteLossResult:
+async def lose_site(sites: TwoSites, first: LocalCluster, second: LocalCluster, megabytes: int, *, is_forced: bool) -> SiteLossResult:
     if megabytes:
         await add_ballast(first, megabytes)
     await sites.start_backups()
@@ -66,14 +68,14 @@ async def lose_site(sites: TwoSites, first: LocalCluster, second: LocalCluster, 
     await catch_up(second)
     async with sites.under_load():
         await asyncio.sleep(random.uniform(2, 11))
-        return await sites.lose_first_site()
+        return await sites.lose_first_site(is_forced=is_forced)
 
 
 def measure_loss(arguments: argparse.Namespace) -> None:
     results = []
-    for _ in range(arguments.rounds):
+    for turn in range(arguments.rounds):
         with two_sites(arguments.location) as (sites, first, second):
-            results.append(asyncio.run(lose_site(sites, first, second, arguments.megabytes)))
+            results.append(asyncio.run(lose_site(sites, first, second, arguments.megabytes, is_forced=bool(turn % 2))))
         print(results[-1], flush=True)
     for name, values in (
         ("Commits lost", [result.lost_s for result in results]),

@@ -134,7 +134,7 @@ class TwoSites:
                 if isinstance(outcome, Exception):
                     raise outcome
 
-    async def lose_first_site(self) -> SiteLossResult:
+    async def lose_first_site(self, *, is_forced: bool = False) -> SiteLossResult:
         """Kill the first site, promote the second, and check it."""
         self._tell("Killing all nodes of the first site with SIGKILL.")
         lost_at = time.time()
@@ -143,8 +143,9 @@ class TwoSites:
             before = dict(self.acknowledged)
             self._has_committed.clear()
             began_at = time.time()
-            self._tell("  ALTER CLUSTER PROMOTE")
-            row = await (await conn.execute("ALTER CLUSTER PROMOTE")).fetchone()
+            promote = "ALTER CLUSTER PROMOTE WITH force" if is_forced else "ALTER CLUSTER PROMOTE"
+            self._tell(f"  {promote}")
+            row = await (await conn.execute(promote)).fetchone()
             assert row is not None
             complete_at = row[0].timestamp()
             await asyncio.wait_for(self._has_committed.wait(), FIRST_COMMIT_TIMEOUT_S)

@@ -144,7 +144,7 @@ async def wait_for_first_step(services: SqlServices) -> None:
 
 
 async def require_backups(archive: Archive, state: StandbyState) -> None:
-    """Raise an error unless the location has backups up to the position. An emptied one has no new increments either."""
+    """Raise an error unless the location has backups up to the position. An emptied one would only seem quiet."""
     _, at = await find_covering_backup(archive, None)
     if at < state.position:
         raise sql_error(
