@@ -28,6 +28,7 @@ OUTPUTS = ROOT / "build" / "bench"
 PROGRAMS = ("sysbench", "haproxy", "micromamba")
 BENCHMARKS = {
     "continuity": "cluster/continuity.py --rounds 4",
+    "standby": "standby/sites.py",
     "peers": "peers/compare.py",
     "hosts": "transactions/hosts.py",
     "ratios": "transactions/ratios.py select insert update hot tpcb transfer oltp_read_write-committed",

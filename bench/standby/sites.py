@@ -1,9 +1,9 @@
 """Measures a standby with two clusters of three processes, under transfers and occasional DDL.
 
-`loss` kills the whole first site at a random moment of each round, promotes the standby, and checks its total and its
+Each round kills the whole first site at a random moment, promotes the standby, and checks its total and its
 indexes. Every second promotion is forced, as if the location were gone too. The exit status is 1 if a check fails.
 
-`cost` compares the first site's processor time for a transfer in alternating phases with the schedule running and
+It then compares the first site's processor time for a transfer in alternating phases with the schedule running and
 paused, and the standby's processor time with the first site's.
 
 The backups go to a temporary directory, or to a new prefix under `--location`. The nodes take the credentials for an
@@ -15,6 +15,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import random
+import sys
 import tempfile
 import time
 import uuid
@@ -24,7 +25,7 @@ from statistics import median
 
 from bench.support.clusters import pids_of, temporary_cluster
 from bench.support.processor import settle, trees_ms
-from bench.support.rounds import in_turn, positive, ratio_of
+from bench.support.rounds import Ratio, in_turn, positive, ratio_of
 from txndb.tools.demo import connect, scalar
 from txndb.tools.localcluster import LocalCluster
 from txndb.tools.site_loss import SiteLossResult, TwoSites
@@ -37,7 +38,11 @@ CAUGHT_UP_S = 3
 
 @contextmanager
 def two_sites(location: str | None) -> Iterator[tuple[TwoSites, LocalCluster, LocalCluster]]:
-    with tempfile.TemporaryDirectory() as directory, temporary_cluster(NODES) as first, temporary_cluster(NODES) as second:
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        temporary_cluster(NODES) as first,
+        temporary_cluster(NODES) as second,
+    ):
         yield TwoSites(first, second, f"{location or directory}/{uuid.uuid4().hex}"), first, second
 
 
@@ -60,7 +65,9 @@ async def catch_up(standby: LocalCluster) -> None:
             await asyncio.sleep(0.2)
 
 
-async def lose_site(sites: TwoSites, first: LocalCluster, second: LocalCluster, megabytes: int, *, is_forced: bool) -> SiteLossResult:
+async def lose_site(
+    sites: TwoSites, first: LocalCluster, second: LocalCluster, megabytes: int, *, is_forced: bool
+) -> SiteLossResult:
     if megabytes:
         await add_ballast(first, megabytes)
     await sites.start_backups()
@@ -71,22 +78,30 @@ async def lose_site(sites: TwoSites, first: LocalCluster, second: LocalCluster, 
         return await sites.lose_first_site(is_forced=is_forced)
 
 
-def measure_loss(arguments: argparse.Namespace) -> None:
+def spread(values: list[float]) -> str:
+    return f"{median(values):.2f} ({min(values):.2f} to {max(values):.2f})" if values else "–"
+
+
+def measure_loss(location: str | None, megabytes: int, rounds: int) -> list[str]:
+    """Return the lines of the table for one size."""
     results = []
-    for turn in range(arguments.rounds):
-        with two_sites(arguments.location) as (sites, first, second):
-            results.append(asyncio.run(lose_site(sites, first, second, arguments.megabytes, is_forced=bool(turn % 2))))
-        print(results[-1], flush=True)
-    for name, values in (
-        ("Commits lost", [result.lost_s for result in results]),
-        ("From the command to the first commit", [result.first_commit_s for result in results]),
-    ):
-        print(f"{name}: {median(values):.1f} s ({min(values):.1f} to {max(values):.1f})")
-    if not all(result.ok for result in results):
-        raise SystemExit("A promoted standby was wrong.")
+    for turn in range(rounds):
+        with two_sites(location) as (sites, first, second):
+            results.append(asyncio.run(lose_site(sites, first, second, megabytes, is_forced=bool(turn % 2))))
+        print(results[-1], file=sys.stderr)
+        if not results[-1].ok:
+            raise SystemExit("The promoted standby is wrong.")
+    figures = {
+        "Seconds of commits lost": [result.lost_s for result in results[::2]],
+        "Seconds of commits lost, with force": [result.lost_s for result in results[1::2]],
+        "Seconds from the command to the first commit": [result.first_commit_s for result in results],
+    }
+    return [f"| {name}, at {megabytes} MB | {spread(values)} |" for name, values in figures.items()]
 
 
-async def compare_costs(sites: TwoSites, first: LocalCluster, second: LocalCluster, rounds: int, seconds: float) -> None:
+async def compare_costs(
+    sites: TwoSites, first: LocalCluster, second: LocalCluster, rounds: int, seconds: float
+) -> list[str]:
     await sites.start_backups()
     await sites.start_standby()
     pids = pids_of(first.nodes), pids_of(second.nodes)
@@ -101,30 +116,43 @@ async def compare_costs(sites: TwoSites, first: LocalCluster, second: LocalClust
                 began_s, count, used_ms = time.monotonic(), len(sites.acknowledged), list(map(trees_ms, pids))
                 await asyncio.sleep(seconds)
                 count = len(sites.acknowledged) - count
-                used_ms = [(trees_ms(site) - before) / count for site, before in zip(pids, used_ms, strict=True)]
+                used_ms = [
+                    (trees_ms(site) - before) / count for site, before in zip(pids, used_ms, strict=True)
+                ]
                 first_ms[verb].append(used_ms[0])
                 if verb == "RESUME":
                     standby_ms.append(used_ms[1])
                 rate = count / (time.monotonic() - began_s)
-                print(f"{verb:<6} {rate:5.0f} transfers/s, {used_ms[0]:.2f} and {used_ms[1]:.2f} ms each", flush=True)
-    print(f"The first site, with backups against without: {ratio_of(first_ms['RESUME'], first_ms['PAUSE']):.3f}")
-    print(f"The standby against the first site: {ratio_of(standby_ms, first_ms['RESUME']):.3f}")
-
-
-def measure_cost(arguments: argparse.Namespace) -> None:
-    with two_sites(arguments.location) as (sites, first, second):
-        asyncio.run(compare_costs(sites, first, second, arguments.rounds, arguments.seconds))
+                print(
+                    f"{verb:<6} {rate:5.0f} transfers/s, {used_ms[0]:.2f} and {used_ms[1]:.2f} ms each",
+                    file=sys.stderr,
+                )
+    with_backups = ratio_of(first_ms["RESUME"], first_ms["PAUSE"])
+    return [
+        f"| The first site's additional processor time, % | {Ratio(*(100 * (one - 1) for one in with_backups)):.1f} |",
+        f"| The standby's processor time, as a share of the first site's | {ratio_of(standby_ms, first_ms['RESUME']):.2f} |",
+    ]
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("measure", choices=("loss", "cost"))
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--location", help="such as s3://bucket")
-    parser.add_argument("--rounds", type=positive, default=6)
-    parser.add_argument("--megabytes", type=int, default=0, help="the size of a further table, for `loss`")
-    parser.add_argument("--seconds", type=float, default=15.0, help="the length of a phase of `cost`")
+    parser.add_argument(
+        "--megabytes", type=int, nargs="*", default=[100, 1000], help="the sizes of a further table"
+    )
+    parser.add_argument("--rounds", type=positive, default=2, help="the losses at each size")
+    parser.add_argument("--phases", type=int, default=8, help="the pairs of phases that measure the costs")
+    parser.add_argument("--seconds", type=float, default=10.0, help="the length of a phase")
     arguments = parser.parse_args()
-    (measure_loss if arguments.measure == "loss" else measure_cost)(arguments)
+    lines = ["| Figure | Measured |", "|---|---|"]
+    for megabytes in arguments.megabytes:
+        lines += measure_loss(arguments.location, megabytes, arguments.rounds)
+    if arguments.phases:
+        with two_sites(arguments.location) as (sites, first, second):
+            lines += asyncio.run(compare_costs(sites, first, second, arguments.phases, arguments.seconds))
+    print("\n".join(lines))
 
 
 if __name__ == "__main__":

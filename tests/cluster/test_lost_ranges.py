@@ -11,6 +11,7 @@ from txndb.cluster import lost_ranges
 from txndb.cluster.quorum_recovery import QuorumRecovery
 from txndb.exceptions import TxndbError
 from txndb.ranges import api
+from txndb.sql.backup.history import read_recovered_us
 from txndb.sql.catalog.store import SYSTEM
 
 SCHEMA = (
@@ -235,6 +236,13 @@ def test_recovery_refuses_to_recreate_a_lost_range_that_held_system_data():
         (lost,) = recovery.lost_ranges()
         assert "Restore a backup into a new cluster" in lost.left_because
         assert recovery.recover() == []
+
+
+def test_marks_of_lost_data_begin_a_new_history_in_their_own_transaction(monkeypatch):
+    monkeypatch.setattr("txndb.cluster.sql.layer.announce_recovery", lambda node: asyncio.sleep(0))
+    world = with_lonely_range()
+    recovered(world)
+    assert world.run(read_recovered_us(world.node(1).snapshot()))
 
 
 def test_forced_recovery_invalidates_replication_slots():

@@ -31,6 +31,7 @@ from txndb.primitives.ids import AttemptId
 from txndb.ranges import api, keys
 from txndb.ranges.command import GcCommand
 from txndb.ranges.replica import Replica
+from txndb.sql.backup.history import record_recovery
 from txndb.sql.ddl.relations.lost_data import mark_lost_data
 from txndb.sql.jobs.records import Status, read_jobs
 from txndb.sql.session.blocks.block import Block
@@ -101,10 +102,12 @@ async def _mark_tables(services: SqlServices, spans: list[tuple[bytes, bytes]]) 
         names = mark_lost_data(context, spans)
         if names:
             block.catalog_use.set_catalog(context.catalog)
+            # A standby's following ends with this commit, so that no step replaces the marked descriptors (rule J20).
+            await record_recovery(context.txn, services.kv.clock.time.now_us())
         return names
 
     try:
-        # Even a standby must not show a table with missing rows. Its recovery ends the following (rule J20).
+        # Even a standby must not show a table with missing rows.
         return await session.transactions.on_standby(mark)
     finally:
         await session.close()

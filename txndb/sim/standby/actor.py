@@ -25,6 +25,7 @@ from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sim.clients import ConnectionLostError, SimConnection
 from txndb.sim.machine.host import SimHost
+from txndb.sim.machine.process import NodeCore
 from txndb.sim.nemesis import Nemesis
 from txndb.sim.nemesis.scene import Scene
 from txndb.sim.options import WorldOptions
@@ -144,11 +145,11 @@ class StandbyActor:
         if not state.promoted_us:
             wanted_ts = await self._persist("read the source's time", self._source_time)
             await self._persist("catch up", lambda: self._require_position(wanted_ts))
-            await self._persist("be compared", self._compare)
             await (
                 self._switch() if self._ending is Ending.PLANNED else self._persist("promote", self._promote)
             )
         await self._persist("be used after its promotion", self._use_promoted)
+        self._keep_versions()
         await self._persist("be compared after its promotion", self._check_promoted)
         await self._persist(
             "stop the backups", lambda: self._run(self._first, ["DROP SCHEDULE IF EXISTS continuous"])
@@ -233,6 +234,12 @@ class StandbyActor:
                 await self._run(self.hosts, ["SET default_transaction_read_only = off", sql])
                 self._problem(f"it has accepted {sql}")
 
+    def _keep_versions(self) -> None:
+        """Let the standby keep old versions from now on, because a comparison may outlast its short retention."""
+        for host in self.hosts:
+            if isinstance(host.core, NodeCore):
+                host.core.keep_versions()
+
     async def _source_time(self) -> Timestamp:
         async def read(session: Session) -> Timestamp:
             return session.services.kv.snapshot().fix()
@@ -294,6 +301,7 @@ class StandbyActor:
         if not state.is_complete:
             self._problem("a planned switch has not reached the last increment")
         source_ts = await self._persist("read the source's time", self._source_time)
+        self._keep_versions()
         await self._persist("be compared", lambda: self._compare_stored(None, state, source_ts))
         await self._persist("be promoted again", lambda: self._run(self._first, [Ending.PLAIN.value]))
         self._counts["standby_switched"] += 1

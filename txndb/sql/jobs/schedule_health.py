@@ -94,7 +94,10 @@ class ScheduleMonitor:
         self._by_id: dict[int, ScheduleHealth] = {}
 
     async def refresh(
-        self, view: ReadView, schedules: Sequence[Schedule], active: Mapping[int, JobRecord] = MappingProxyType({})
+        self,
+        view: ReadView,
+        schedules: Sequence[Schedule],
+        active: Mapping[int, JobRecord] = MappingProxyType({}),
     ) -> list[ScheduleHealth]:
         """Update and return the health of `schedules`, which are all the schedules in the snapshot `view`.
 

@@ -5,25 +5,23 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Mapping
 
-from txndb.encoding.keys import GROUP_INDEX_ID, SEQUENCES, prefix_end
+from txndb.encoding.keys import GROUP_INDEX_ID, SEQUENCES
 from txndb.encoding.locations import IndexLocation
 from txndb.sql.catalog.descriptors import (
     STANDBY_ID,
-    DatabaseDesc,
     Descriptor,
     TableDesc,
     TablespaceDesc,
     decode_descriptor,
     indexes_of,
-    encode_descriptor,
 )
 from txndb.sql.catalog.snapshot import CHANGES_PER_TURN, Catalog
 from txndb.sql.catalog.store import (
     BACKED_UP,
     NEXT_ID_KEY,
-    descriptor_key,
     ROWID_KEY,
     decode_counter,
+    descriptor_key,
     id_in_key,
     in_batches,
     is_descriptor_key,
@@ -46,7 +44,9 @@ async def plan_change(kv: KV, before: Catalog, rows: SystemRows, is_whole: bool)
 
     If the rows are the whole catalog, and not only its changes, then what they lack is deleted.
     """
-    changed = {key: row and without_blocks(row) if key.startswith(SEQUENCES) else row for key, row in rows.items()}
+    changed = {
+        key: row and without_blocks(row) if key.startswith(SEQUENCES) else row for key, row in rows.items()
+    }
     if is_whole:
         async for page in kv.snapshot().scan(*BACKED_UP):
             for key, row in page:
@@ -66,9 +66,11 @@ async def plan_change(kv: KV, before: Catalog, rows: SystemRows, is_whole: bool)
 
 
 class CatalogChange:
-    """What one step changes in the descriptors and the counters. Its cost does not depend on the rest of the catalog."""
+    """What one step changes in the descriptors and the counters. Its cost does not depend on other objects."""
 
-    def __init__(self, before: Catalog, rows: SystemRows, put: list[Descriptor], dropped_ids: list[int]) -> None:
+    def __init__(
+        self, before: Catalog, rows: SystemRows, put: list[Descriptor], dropped_ids: list[int]
+    ) -> None:
         self._catalog = before
         self._before = before.descriptors
         self._rows = rows

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from contextlib import aclosing
 from typing import Final
 
 from txndb.sql.backup.archive import Archive, Manifest, decode_page

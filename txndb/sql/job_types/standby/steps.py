@@ -22,8 +22,8 @@ from functools import partial
 from typing import Final, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
-from txndb.encoding.locations import IndexLocation
 from txndb.exceptions import SqlError, sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import Timestamp, physical_us
@@ -31,12 +31,11 @@ from txndb.sql.backup.archive import Archive, BadFileError, Manifest
 from txndb.sql.backup.coverage import GapError, increments_after
 from txndb.sql.backup.history import read_recovered_us
 from txndb.sql.backup.restore import Restore, RestoreCheckpoint
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.job_types.ingests import ingesting
 from txndb.sql.job_types.job_runner import LocationDetails
 from txndb.sql.job_types.standby.catalog_change import CatalogChange, plan_change
 from txndb.sql.job_types.standby.changed_rows import ChangedRows
-from txndb.sql.catalog.snapshot import Catalog
-from msgspec.structs import replace
 from txndb.sql.jobs.claims import Claim
 from txndb.sql.jobs.records import FIRST_CHECKPOINT_SLOT, GARBAGE_SLOT, JobRecord, state_key
 from txndb.sql.jobs.standby_state import StandbyState, put_standby_state, read_standby_state
@@ -180,7 +179,9 @@ class Stepper:
     ) -> Catalog:
         """Write part 3 of a step, and return the catalog after it."""
         txn.lift_limits()
-        await ChangedRows(block, txn, change).write(self.archive, chain, self.state.position, reached.position)
+        await ChangedRows(block, txn, change).write(
+            self.archive, chain, self.state.position, reached.position
+        )
         await self._claim.fence(txn)
         await self._lock_position(txn)
         put_standby_state(txn, reached)
