@@ -21,7 +21,7 @@ from tests.support.backup.jobs import files
 from tests.support.cluster.lease_world import LeaseWorld, leased
 from tests.support.waiting import wait_until
 from txndb.encoding.keys import TABLES
-from txndb.exceptions import SqlError, sql_error
+from txndb.exceptions import DiskFullError, SqlError, sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.ranges import api
 from txndb.releases.versions import Since
@@ -32,6 +32,10 @@ from txndb.sql.backup.coverage import GapError, increments_after
 from txndb.sql.backup.history import record_recovery
 from txndb.sql.backup.links import link_name, links_among
 from txndb.sql.backup.protected_timestamps import read_protected_timestamps
+from txndb.sql.backup.system_rows import KnownCatalog, SystemRows
+from txndb.sql.catalog.descriptors import SchemaDesc, SequenceDesc
+from txndb.sql.catalog.store import sequence_key, write_changes
+from txndb.storage.history import Period
 from txndb.txn.run import run
 
 pytestmark = pytest.mark.usefixtures("short_periods")
@@ -51,6 +55,10 @@ def running(options=""):
 def metric(world, name):
     samples = world.node(1).sql.services.jobs.metrics()
     return next(value for key, value in samples.items() if key.startswith(f"txndb_backup_{name}"))
+
+
+def claims_of(world):
+    return list(world.node(1).sql.services.jobs.claims.values())
 
 
 def problem(world):
@@ -96,12 +104,62 @@ def test_idle_increment_is_one_object_and_one_transaction_and_reads_no_table(mon
     assert world.at(1, "SELECT nextval('t0_k_seq')") == [(2,)]
 
 
-def test_another_node_continues_without_a_gap_after_the_job_has_lost_its_node():
+def test_rows_of_an_unknown_index_cost_an_increment_at_most_one_page(monkeypatch):
+    world = running()
+    session = world.connect(1)
+    world.execute(session, "CREATE TEMP TABLE scratch (k int)")
+    monkeypatch.setattr("txndb.storage.history.PAIRS_MAX", 5)
+    requests = []
+    world.hold_requests(1, requests.append)
+    world.execute(session, "INSERT INTO scratch SELECT generate_series(1, 200)")
+    catch_up(world)
+    assert 0 < sum(bool(getattr(one, "period", None)) and one.start >= TABLES for one in requests) <= 4
+
+
+def test_object_whose_oid_is_below_that_of_its_temporary_schema_is_not_copied():
+    world = LeaseWorld(started=1, machines=1)
+    kv = world.node(1)
+    descriptors = [
+        SequenceDesc(id=50_000, database_id=100, name="s", schema_id=50_001),
+        SchemaDesc(50_001, "pg_temp_9"),
+    ]
+
+    async def store(txn):
+        write_changes(txn, descriptors, ())
+        txn.put(sequence_key(50_000), b"counter")
+        await txn.commit()
+
+    since = kv.snapshot().fix()
+    world.run(run(kv, store))
+    assert not any(
+        collect(world, SystemRows(KnownCatalog()).pages(kv.snapshot(), Period(since, whole=False)))
+    )
+
+
+def test_increments_go_on_while_the_clusters_disks_are_full():
+    world = running()
+    until(world, lambda: len(claims_of(world)) == 1)
+    (claim,) = claims_of(world)
+
+    async def refuse(_change):
+        raise DiskFullError("the disk is full")
+
+    claim.update = refuse
+    world.at(1, "UPDATE t SET v = 11")
+    catch_up(world)
+    assert claims_of(world) == [claim] and world.at(1, *RESTORE) == [(1, 11)]
+
+
+@pytest.mark.parametrize("is_graceful", [False, True])
+def test_another_node_continues_without_a_gap_after_the_job_has_lost_its_node(is_graceful):
     world = leased()
     world.at(2, SCHEDULE)
     catch_up(world)
     ((_, _, node),) = world.at(1, JOB)
     survivor = node % 3 + 1
+    if is_graceful:
+        world.run(world.node(node).drain())
+        assert world.at(survivor, JOB)[0][2] != node
     world.hosts[node - 1].kill()
     world.at(survivor, "UPDATE t SET v = 11")
     at = catch_up(world, survivor)
@@ -187,7 +245,7 @@ def test_demoted_cluster_marks_one_increment_as_the_last_and_stays_healthy():
     world = running()
     (full,) = fulls(world)
     world.at(1, "ALTER CLUSTER DEMOTE")
-    catch_up(world)
+    until(world, lambda: any(backup.is_last for backup in follow(world, full)))
     world.restart(1)
     world.wait(4)
     marks = [backup.is_last for backup in follow(world, full)]

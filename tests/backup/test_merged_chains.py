@@ -1,5 +1,6 @@
 """Readers of a continuous schedule's backups get the source's history, however these are merged (rules J17 and J18)."""
 
+from itertools import pairwise
 from random import Random
 
 import pytest
@@ -204,7 +205,7 @@ def test_every_moment_of_a_merged_chain_equals_the_source(seed, monkeypatch):
 def check_order(versions):
     """Check rule J10."""
     ended = set()
-    for (key, at, _), (next_key, next_at, _) in zip(versions, versions[1:], strict=False):
+    for (key, at, _), (next_key, next_at, _) in pairwise(versions):
         assert next_key not in ended and (next_key != key or next_at < at)
         ended |= {key} - {next_key}
 
@@ -224,6 +225,27 @@ def test_restore_keeps_its_full_backup_if_a_newer_one_is_completed_before_it_res
     assert not world.run(target.copy(world.run(open_restore(archive, at)))) and any(target.rows.values())
     files(world)[newer] = manifest
     world.run(check(world.run(open_restore(archive, at)), target, *state))
+
+
+def test_restore_resumes_from_a_checkpoint_that_has_only_the_number_of_its_backup():
+    world = LeaseWorld(started=1, machines=1)
+    world.at(
+        1,
+        "CREATE TABLE t AS SELECT 1 k",
+        "BACKUP INTO 'b'",
+        "UPDATE t SET k = 2",
+        "BACKUP INTO LATEST IN 'b'",
+    )
+    world.at(1, "INSERT INTO t VALUES (3)", "BACKUP INTO LATEST IN 'b'")
+    archive = archive_of(world)
+    _, at = world.run(find_covering_backup(archive, None))
+    state = world.run(source_state(world.node(1), at, set()))
+    target = Target(state[1], 2)
+    assert not world.run(target.copy(world.run(open_restore(archive, at))))
+    target.checkpoint = replace(target.checkpoint, name="", through=0)
+    assert target.checkpoint.backup == 1
+    world.run(check(world.run(open_restore(archive, at)), target, *state))
+    assert target.checkpoints_left == -2
 
 
 def test_database_and_table_are_restored_as_of_a_moment_inside_a_merged_increment():

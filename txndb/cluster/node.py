@@ -410,10 +410,11 @@ class Node:
         await self.background_tasks.hand_over_leases()
 
     async def drain(self) -> None:
-        """For a graceful stop, give up the catalog lease, sequences and range leases. Best effort, with timeouts."""
+        """For a graceful stop, give up some jobs, the catalog lease, sequences and range leases, with timeouts."""
         self.placement.store_pool.stopping = True
         self.sql.services.jobs.is_stopping = True
         self.placement.on_news()
+        await self.sql.services.jobs.hand_over()
         await self.finisher.stop_rounds()
         await self.sql.leases.give_up()
         await self.sql.sequence_peers.resign()

@@ -26,6 +26,7 @@ JOB_SPECS: Final = {
         needs_location=True,
         counts_as_load=False,
         has_run_limit=False,
+        is_handed_over=True,
         wait_refusal=Refusal("is a continuous backup", "It runs until its schedule is paused or dropped."),
     ),
     JobType.RESTORE: JobSpec(

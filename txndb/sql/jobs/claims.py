@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
@@ -50,6 +50,7 @@ RUNS_MAX: Final = 100
 INSTALLATIONS_CHANNEL: Final = "pg_cron"
 """The channel, in `NO_DATABASE`, that announces the installation of an extension that runs jobs."""
 _ADOPTION_WAIT_US: Final = 1_000_000
+_HAND_OVER_S: Final = 1.0
 _OLDEST: Final = Timestamp(1)
 
 
@@ -107,6 +108,8 @@ class JobRegistry:
         """Whether this node may take over a running job: the lease on it has expired, or is left from before this node
         restarted.
         """
+        if self.is_stopping and self.rules[record.type].is_handed_over:
+            return False
         is_stale = record.node == self.host.node and record.incarnation < self.host.incarnation
         is_free = is_stale or record.expires_us <= self.wall_us()
         return record.status is Status.RUNNING and is_free and not self.is_suspended(record)
@@ -214,6 +217,15 @@ class JobRegistry:
         if (claim := self.claims.get(job_id)) is not None:
             claim.interrupt()
         self.alarm.ring()
+
+    async def hand_over(self) -> None:
+        """Release the claims that another node should take before this one stops. Best effort, with a timeout."""
+        for claim in list(self.claims.values()):
+            if self.rules[claim.record.type].is_handed_over:
+                claim.interrupt()
+                with suppress(TimeoutError):  # The claim also expires.
+                    async with asyncio.timeout(_HAND_OVER_S):
+                        await claim.release()
 
     async def read_details(self, job_id: int, kind: type[T]) -> T:
         """Read a job's parameters. Raise `ClaimLostError` if the job has ended."""

@@ -20,6 +20,8 @@ class JobRules:
 
     has_run_limit: bool = True
     """Whether a job fails after `RUNS_MAX` runs."""
+    is_handed_over: bool = False
+    """Whether a node that is stopping releases its claim, because the job must not wait for that to expire."""
     keeps_record: bool = True
     """Whether SHOW JOBS still lists a job that has ended."""
     protects_timestamp: bool = False
