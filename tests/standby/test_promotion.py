@@ -189,6 +189,9 @@ def test_promotion_can_advance_the_sequences():
     ):
         assert code_of(standby, connection, f"{PROMOTE} WITH {options}") == code, options
     standby.execute(connection, f"{PROMOTE} WITH advance_sequences = 1000")
+    assert [notice.message for notice in notices_of(connection) if "no value left" in notice.message] == [
+        'sequence "small" in database "defaultdb" has no value left after advance_sequences'
+    ]
     assert standby.at(1, "SELECT nextval('t_k_seq'), nextval('unused')") == [(1003, 1005)]
     assert code_of(standby, connection, "SELECT nextval('small')") == "2200H"
 
@@ -244,3 +247,49 @@ def test_demotion_fails_while_its_last_increment_cannot_be_written():
     first.at(1, DEMOTE)
     assert standby.at(1, PROMOTE)[0][1] is True
     assert standby.difference() == ""
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_standby_is_no_longer_complete_once_it_has_seen_the_switch_called_off(is_paused):
+    standby = following()
+    standby.first.at(1, DEMOTE)
+    standby.until(lambda state: state.is_complete)
+    if is_paused:
+        paused(standby)
+    standby.first.at(1, PROMOTE, "UPDATE t SET v = 9")
+    standby.wait(3)
+    assert code_of(standby, standby.connect(1), PROMOTE) == "72000"
+    assert standby.at(1, FORCE)[0][1] is False
+
+
+def test_failed_promotion_leaves_a_paused_standby_paused():
+    standby = paused(following_by_hand())
+    standby.first.at(1, "DELETE FROM t", INCREMENT)
+    standby.bucket.is_down = True
+    assert code_of(standby, standby.connect(1), PROMOTE) == "58030"
+    standby.bucket.heal()
+    standby.wait(3)
+    assert standby.at(1, "SELECT state FROM txndb_internal.standby") == [("paused",)]
+    assert standby.at(1, FORCE, ROWS) == [(1, 1), (2, 2)]
+
+
+def test_promotion_does_not_pass_over_a_later_full_backup():
+    standby = following()
+    standby.first.at(1, "PAUSE SCHEDULE continuous", "UPDATE t SET v = 9", "BACKUP INTO 'b'")
+    with pytest.raises(TxndbError, match="no increment leads to full backup"):
+        standby.at(1, PROMOTE)
+    standby.first.at(1, "RESUME SCHEDULE continuous")
+    standby.catch_up()
+    assert standby.at(1, PROMOTE, ROWS) == [(1, 9), (2, 9)]
+
+
+@pytest.mark.parametrize("backup", [SCHEDULE, "BACKUP INTO 'b'"])
+def test_standby_of_a_standby_reports_the_time_of_the_first_site(backup):
+    second = paused(following_by_hand())
+    second.files.clear()
+    second.wait(2)
+    second.at(1, backup)
+    third = SecondSite(second.first)
+    third.follow_schedule()
+    third.wait(2)
+    assert third.at(1, PROMOTE) == [(second.state.position_us - UNIX_EPOCH_US, False)]

@@ -204,6 +204,8 @@ class Manifest(msgspec.Struct, kw_only=True):
     """Whether this is an increment or a full backup of a continuous schedule (rule J17)."""
     is_first: bool = False
     """Whether this is the increment with which a continuous schedule began, or began again after a gap."""
+    standby_position_us: int | None = None
+    """If the cluster followed another at `at`, the wall time through which its data was complete."""
 
     @property
     def is_full(self) -> bool:

@@ -77,7 +77,7 @@ class KnownCatalog:
         self.temporary_schema_ids: set[int] = set()
         self.lost_tables: dict[int, TableDesc] = {}
         """The tables that have lost data."""
-        self.is_demoted = False
+        self.is_demoted = self.is_standby = False
 
     def advance(self, rows: SystemRows) -> None:
         """Apply the changes that a backup has copied."""
@@ -94,6 +94,7 @@ class KnownCatalog:
         self.temporary_schema_ids = rows.temporary_schema_ids - rows.deleted_ids
         self.lost_tables = rows.lost_tables
         self.is_demoted = rows.is_demoted
+        self.is_standby = rows.is_standby
 
 
 class SystemRows:
@@ -118,6 +119,7 @@ class SystemRows:
         self.temporary_schema_ids = set(known.temporary_schema_ids)
         self.lost_tables = dict(known.lost_tables)
         self.is_demoted = known.is_demoted
+        self.is_standby = known.is_standby
 
     def indexes(self) -> list[IndexLocation]:
         """Return the indexes that any copied version of a descriptor names, if the target includes them."""
@@ -172,6 +174,7 @@ class SystemRows:
                 self.deleted_ids.add(object_id)
             if object_id == STANDBY_ID:
                 self.is_demoted = isinstance(state, StandbyDesc) and state.is_demoted
+                self.is_standby = state is not None
             elif state is not None and self._is_copied(state):
                 exists = True
                 self._note(state)

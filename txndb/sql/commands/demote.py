@@ -75,7 +75,10 @@ async def _await_last_increments(session: Session) -> None:
         session.notice("NOTICE", SqlState.SUCCESSFUL_COMPLETION, message, hint)
     else:
         message = "the cluster is demoted, but no continuous schedule takes its last commits to a standby"
-        hint = "Resume the schedule, or run BACKUP INTO LATEST IN the location that the standby follows."
+        hint = (
+            "Resume or create the schedule, and run this statement again. "
+            "If the standby follows ordinary backups, run BACKUP INTO LATEST instead."
+        )
         session.notice("WARNING", SqlState.WARNING, message, hint)
 
 

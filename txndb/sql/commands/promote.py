@@ -63,6 +63,9 @@ def _read_options(node: PromoteCluster) -> tuple[bool, int]:
 
 def _findings(promoted: promotion.Promoted) -> Iterator[tuple[str, str, str]]:
     """Yield the severity, message and hint of all that the operator must know after a promotion."""
+    for name in promoted.exhausted_sequences:
+        hint = "Move it back with setval, to a value beyond those that the first site may have shown."
+        yield "WARNING", f"sequence {name} has no value left after advance_sequences", hint
     if (state := promoted.state) is None:
         yield (
             "WARNING",
@@ -75,7 +78,11 @@ def _findings(promoted: promotion.Promoted) -> Iterator[tuple[str, str, str]]:
         message = f"the standby was recovered by force, so it may lack changes from before {through} too"
         yield "WARNING", message, "Run INSPECT on each database."
     elif state.is_complete:
-        yield "NOTICE", "the first site was demoted, and no commit is lost", ""
+        yield (
+            "NOTICE",
+            "the first site was demoted, and no commit is lost",
+            "That holds unless it has been promoted again.",
+        )
     else:
         yield (
             "WARNING",

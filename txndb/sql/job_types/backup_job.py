@@ -48,6 +48,7 @@ from txndb.sql.job_types.job_runner import (
 from txndb.sql.jobs.claims import Claim
 from txndb.sql.jobs.records import DETAILS_SLOT, JobRecord, JobType, read_active_details, state_key
 from txndb.sql.jobs.schedules import Schedule, read_schedule
+from txndb.sql.jobs.standby_state import read_position_us
 from txndb.sql.session.blocks.block import reading
 from txndb.sql.session.session import Session
 from txndb.sql.session.shared.services import SqlServices
@@ -206,6 +207,7 @@ async def _make_plan(
         time_offset_changed_us=kv.clock.time.offset_changed_us,
         history=history,
         earlier=chain.summary if chain else None,
+        standby_position_us=await read_position_us(kv.snapshot(at)) if catalog.standby else None,
     )
     check_same_target(archive, last, details.target)
     if last is not None and last.cluster != backup.cluster and last.name > backup.name:

@@ -64,6 +64,7 @@ from txndb.sql.job_types.continuous_fulls import FullBackups
 from txndb.sql.jobs.claims import Claim, ClaimLostError
 from txndb.sql.jobs.records import JobError, JobRecord, read_active_details
 from txndb.sql.jobs.schedules import Schedule, read_schedule
+from txndb.sql.jobs.standby_state import read_position_us
 from txndb.sql.session.session import Session
 from txndb.storage.history import Period
 from txndb.txn.api import Txn
@@ -307,6 +308,8 @@ class _ContinuousRun:
                 rows = await copy.run_increment(sequence.catalog, changed, services.admin.ranges)
             for table in rows.lost_tables.values():
                 table.refuse_lost_data()
+            if rows.is_standby:
+                backup.standby_position_us = await read_position_us(self._kv.snapshot(at))
             backup.history = await self._confirm(sequence, at)
         except (TxndbError, _HistoryEndedError):
             if writer.has_stored_files:

@@ -38,5 +38,11 @@ async def read_standby_state(view: ReadView) -> StandbyState | None:
     return None if row is None else _decode(row)
 
 
+async def read_position_us(view: ReadView) -> int | None:
+    """Return the position as wall time, or None if the cluster follows no other."""
+    state = await read_standby_state(view)
+    return None if state is None or state.promoted_us else state.position_us
+
+
 def put_standby_state(txn: Txn, state: StandbyState) -> None:
     txn.put(STANDBY_KEY, msgspec.msgpack.encode(state))

@@ -143,13 +143,14 @@ async def wait_for_first_step(services: SqlServices) -> None:
         await asyncio.sleep(POLL_S / 2)
 
 
-async def require_backups(archive: Archive, state: StandbyState) -> None:
-    """Raise an error unless the location has backups up to the position. An emptied one would only seem quiet."""
-    _, at = await find_covering_backup(archive, None)
+async def require_backups(archive: Archive, state: StandbyState) -> Manifest:
+    """Return the latest backup, which must reach the position. An emptied location has no new increments either."""
+    latest, at = await find_covering_backup(archive, None)
     if at < state.position:
         raise sql_error(
             SqlState.UNDEFINED_FILE, f"the latest backups have disappeared from {archive.location.address}"
         )
+    return latest
 
 
 def with_remedy(error: TxndbError) -> JobError:

@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.encoding.locations import IndexLocation
-from txndb.exceptions import OutcomeUnknownError, SqlError, TxndbError, sql_error
+from txndb.exceptions import OutcomeUnknownError, SqlError, TxndbError, best_effort, sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.backup.history import read_recovered_us, record_recovery
 from txndb.sql.catalog.descriptors import STANDBY_ID, Descriptor, SequenceDesc, SubscriptionDesc, TableDesc
@@ -20,7 +20,7 @@ from txndb.sql.executor.sequences.counter import Counter
 from txndb.sql.job_types.standby.following import require_backups, with_remedy
 from txndb.sql.job_types.standby.steps import StandbyDetails, Stepper, change_standby
 from txndb.sql.jobs.claims import Claim, ClaimLostError
-from txndb.sql.jobs.records import GARBAGE_SLOT, mark_garbage, state_key
+from txndb.sql.jobs.records import GARBAGE_SLOT, Status, mark_garbage, read_job, revoke_claim, state_key
 from txndb.sql.jobs.standby_state import StandbyState, put_standby_state, read_standby_state
 from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.session import Session
@@ -38,6 +38,8 @@ class Promoted(NamedTuple):
     unfinished_indexes: list[str] = []
     was_recovered: bool = False
     """Whether the standby has had a forced recovery, so that it may lack data from before its position."""
+    exhausted_sequences: list[str] = []
+    """The sequences that have no value left after they were advanced."""
 
 
 def not_a_standby() -> SqlError:
@@ -88,6 +90,8 @@ class _Promotion:
                 "the standby has not loaded its first backup yet",
                 hint="See txndb_internal.standby.",
             )
+        job = await read_job(services.kv.snapshot(), state.job_id)
+        was_paused = job is not None and job.status is Status.PAUSED
         claim = await services.jobs.seize(state.job_id)
         try:
             async with claim.renewing():
@@ -98,8 +102,17 @@ class _Promotion:
                     self._session, lambda block, txn: self._end_following(claim, details, block, txn)
                 )
         except (TxndbError, asyncio.CancelledError):
-            services.host.spawn(claim.release(), f"release of job {claim.id}")
+            services.host.spawn(
+                self._pause(claim) if was_paused else claim.release(), f"release of job {claim.id}"
+            )
             raise
+
+    async def _pause(self, claim: Claim) -> None:
+        """Hold the standby at its position again, as the operator had asked before."""
+        with best_effort(ClaimLostError):
+            await claim.update(
+                lambda txn, record: revoke_claim(txn, record, Status.PAUSED, self._services.wall_us())
+            )
 
     async def _catch_up(self, claim: Claim, details: StandbyDetails) -> None:
         try:
@@ -107,7 +120,18 @@ class _Promotion:
             stepper = Stepper(self._session, claim, details, archive)
             await stepper.resume()
             await stepper.catch_up()
-            await require_backups(archive, stepper.state)
+            latest = await require_backups(archive, stepper.state)
+            if (
+                latest.is_full
+                and not latest.is_continuous
+                and latest.at > stepper.state.position
+                and not stepper.state.is_complete
+            ):
+                raise sql_error(
+                    SqlState.SNAPSHOT_TOO_OLD,
+                    f'no increment leads to full backup "{latest.name}", which may have later commits',
+                    hint="Let the first site's schedule go on, or restore that backup in a new cluster.",
+                )
         except TxndbError as error:
             if error.retryable or isinstance(error, OutcomeUnknownError):
                 raise
@@ -122,8 +146,7 @@ class _Promotion:
         catalog = await block.catalog_use.tracking_catalog()
         if catalog.standby is None or not catalog.standby.is_demoted:
             raise not_a_standby()
-        await self._accept_writes(block, txn, catalog, [])
-        return Promoted(None)
+        return Promoted(None, exhausted_sequences=await self._accept_writes(block, txn, catalog, []))
 
     async def _end_following(self, claim: Claim, details: StandbyDetails, block: Block, txn: Txn) -> Promoted:
         await claim.fence(txn)
@@ -139,27 +162,36 @@ class _Promotion:
         await claim.succeed_in(txn)
         catalog = await block.catalog_use.tracking_catalog()
         subscriptions = [one for one in catalog.descriptors.values() if isinstance(one, SubscriptionDesc)]
-        await self._accept_writes(block, txn, catalog, [one.detached() for one in subscriptions])
+        exhausted = await self._accept_writes(block, txn, catalog, [one.detached() for one in subscriptions])
         names = sorted(_qualified(catalog, one, one.name) for one in subscriptions)
-        return Promoted(state, names, sorted(_unfinished_indexes(catalog)), was_recovered)
+        return Promoted(state, names, sorted(_unfinished_indexes(catalog)), was_recovered, exhausted)
 
-    async def _accept_writes(self, block: Block, txn: Txn, catalog: Catalog, put: list[Descriptor]) -> None:
-        if self._skipped_values:
-            await self._advance_sequences(txn, catalog)
+    async def _accept_writes(
+        self, block: Block, txn: Txn, catalog: Catalog, put: list[Descriptor]
+    ) -> list[str]:
+        """Remove the standby's mark, and return the sequences that advancing has exhausted."""
+        exhausted = await self._advance_sequences(txn, catalog) if self._skipped_values else []
         await record_recovery(txn, self._services.kv.clock.time.now_us())  # A new history begins (rule J18).
         write_changes(txn, put, [STANDBY_ID])
         block.catalog_use.set_catalog(catalog.with_changes(put, [STANDBY_ID]))
+        return exhausted
 
-    async def _advance_sequences(self, txn: Txn, catalog: Catalog) -> None:
+    async def _advance_sequences(self, txn: Txn, catalog: Catalog) -> list[str]:
+        exhausted = []
         sequences = [one for one in catalog.descriptors.values() if isinstance(one, SequenceDesc)]
         keys = [sequence_key(sequence.storage_id) for sequence in sequences]
         for sequence, key, row in zip(sequences, keys, await txn.get(keys, Lock.EXCLUSIVE), strict=True):
             unused = Counter(sequence.start, is_called=False)
             counter = unused if row is None else Counter.decode(sequence, row, members=tuple)
-            txn.put(key, counter.after_skipping(sequence, self._skipped_values).encode())
+            advanced = counter.after_skipping(sequence, self._skipped_values)
+            txn.put(key, advanced.encode())
+            following = advanced.last_value + sequence.increment
+            if not (sequence.cycle or sequence.lowest <= following <= sequence.max_value):
+                exhausted.append(_qualified(catalog, sequence, sequence.name))
+        return sorted(exhausted)
 
 
-def _qualified(catalog: Catalog, owner: SubscriptionDesc | TableDesc, name: str) -> str:
+def _qualified(catalog: Catalog, owner: SequenceDesc | SubscriptionDesc | TableDesc, name: str) -> str:
     return f'"{name}" in database "{catalog.descriptors[owner.database_id].name}"'
 
 

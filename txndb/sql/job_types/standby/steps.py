@@ -103,6 +103,15 @@ class Stepper:
             # A merge may have replaced the file. If it is damaged, single steps get as far as the last good increment.
             await self.resume()
             await self._apply_listed(1)
+        except GapError:
+            if self.state.is_complete:
+                await self._claim.update(self._retract_completeness)
+            raise
+
+    async def _retract_completeness(self, txn: Txn, _record: JobRecord) -> None:
+        """Note that the demoted source may have commits again, because a later history has backups."""
+        if (state := await read_standby_state(txn)) is not None:
+            put_standby_state(txn, replace(state, is_complete=False))
 
     async def _apply_listed(self, increments_max: int) -> None:
         async with aclosing(self._chains(increments_max)) as chains:
@@ -148,13 +157,19 @@ class Stepper:
         reached = replace(
             self.state,
             position=end,
-            position_us=physical_us(Timestamp(end)) - chain[-1].time_offset_us,
+            position_us=self._complete_through_us(chain[-1], end),
             is_complete=chain[-1].is_last and end == chain[-1].at,
             problem=None,
         )
         self._catalog = await change_standby(self._session, partial(self._publish, chain, change, reached))
         self.state = reached
         self._unfinished = None
+
+    def _complete_through_us(self, last: Manifest, end: int) -> int:
+        """Return the wall time through which the data at `end` is complete. A source that is a standby lags too."""
+        if last.standby_position_us is None:
+            return physical_us(Timestamp(end)) - last.time_offset_us
+        return last.standby_position_us if end == last.at else self.state.position_us
 
     async def _ingest(self, restore: Restore, change: CatalogChange, end: int) -> None:
         indexes = sorted(change.new_indexes)
