@@ -25,6 +25,8 @@ from txndb.exceptions import DiskFullError, SqlError, sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.ranges import api
 from txndb.releases.versions import Since
+from txndb.resources.limits import NodeLimits
+from txndb.sim.machine import process
 from txndb.sim.machine.bucket import Bucket
 from txndb.sql.backup import merges
 from txndb.sql.backup.archive import MANIFEST, BackupWriter, History
@@ -85,6 +87,7 @@ def fail_calls(monkeypatch, method, is_failing):
 
 def test_idle_increment_is_one_object_and_one_transaction_and_reads_no_table(monkeypatch):
     monkeypatch.setattr(merges, "PERIODS_US", (1 << 40,))
+    monkeypatch.setattr(process, "_SHORT_LIMITS", NodeLimits())
     world = running()
     world.at(
         1, *(f"CREATE TABLE t{n} (k serial PRIMARY KEY)" for n in range(5)), "SELECT nextval('t0_k_seq')"
@@ -95,9 +98,11 @@ def test_idle_increment_is_one_object_and_one_transaction_and_reads_no_table(mon
     world.hold_requests(1, requests.append)
     for method in ("names", "names_after", "read", "write"):
         fail_calls(monkeypatch, method, lambda _name, method=method: calls.update([method]))
+    (claim,) = claims_of(world)
+    claim.annotate = lambda _record: calls.update(["transaction"])
     count = len(links(world))
     until(world, lambda: len(links(world)) == count + 3)
-    assert calls == {"write": 3}
+    assert calls == {"write": 3, "transaction": 3}
     scans = [request for request in requests if isinstance(request, api.SnapshotScan) and request.period]
     assert len(scans) == 3 * 3 and all(scan.start < TABLES and not scan.period.whole for scan in scans)
     assert not world.run(archive_of(world).manifest(links(world)[-1].name)).files

@@ -63,6 +63,7 @@ DEFERRED_MODULES: Final = (
     "txndb.sql.commands.subscriptions.statements",
     "txndb.sql.job_types.backup_job",
     "txndb.sql.job_types.concurrent_index",
+    "txndb.sql.job_types.continuous_backup",
     "txndb.sql.job_types.cron_scheduler",
     "txndb.sql.job_types.restore_job",
     "txndb.sql.job_types.scheduled_jobs",
