@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from tests.support.cluster.disk_space import set_free_space
 from tests.support.cluster.lease_world import dispose_worlds
 from tests.support.second_site import (
     FOLLOW,
@@ -293,3 +294,12 @@ def test_standby_of_a_standby_reports_the_time_of_the_first_site(backup):
     third.follow_schedule()
     third.wait(2)
     assert third.at(1, PROMOTE) == [(second.state.position_us - UNIX_EPOCH_US, False)]
+
+
+def test_demotion_with_full_disks_does_not_wait_for_ever():
+    standby = following()
+    set_free_space(standby.first, 1, 100_000)
+    standby.first.wait(3)
+    with pytest.raises(TxndbError, match="has not confirmed its last increment"):
+        standby.first.at(1, DEMOTE)
+    assert standby.at(1, PROMOTE)[0][1] is True

@@ -25,6 +25,8 @@ from txndb.sql.session.session import Session
 
 TAG: Final = "ALTER CLUSTER"
 POLL_S: Final = 0.05
+SILENT_CLAIMS: Final = 3
+"""A job whose record has not changed for so many periods of a claim is not just moving to another node."""
 
 
 async def demote_cluster(
@@ -67,7 +69,9 @@ async def _await_last_increments(session: Session) -> None:
             break
         if session.services.monotonic_us() > patient_until_us:
             for job in filter(None, behind):
-                _require_progress(job)
+                _require_progress(
+                    job, session.services.jobs.wall_us() - SILENT_CLAIMS * kv.limits.job_claim_us
+                )
         await asyncio.sleep(POLL_S)
     if continuous:
         message = "the cluster is demoted, and its last increment is written"
@@ -86,11 +90,18 @@ def _is_running_continuously(schedule: Schedule) -> bool:
     return schedule.is_continuous and not schedule.is_paused
 
 
-def _require_progress(job: JobRecord) -> None:
+def _require_progress(job: JobRecord, renewed_since_us: int) -> None:
     if job.error is not None or job.status is Status.PAUSED:
         raise sql_error(
             SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
             f"the cluster is demoted, but job {job.id} cannot write its last increment",
             detail=job.error.message if job.error else "The job is paused.",
             hint="A promotion of the standby would lose commits. Remove the cause, and run this statement again.",
+        )
+    if job.modified_us < renewed_since_us:
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            f"the cluster is demoted, but job {job.id} has not confirmed its last increment",
+            detail="No node runs the job, or the disks are too full for its record.",
+            hint="Promote the standby only once txndb_internal.standby shows is_complete there.",
         )
