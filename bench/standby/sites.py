@@ -128,9 +128,10 @@ async def compare_costs(
                     file=sys.stderr,
                 )
     with_backups = ratio_of(first_ms["RESUME"], first_ms["PAUSE"])
+    share = ratio_of(standby_ms, first_ms["RESUME"])
     return [
         f"| The first site's additional processor time, % | {Ratio(*(100 * (one - 1) for one in with_backups)):.1f} |",
-        f"| The standby's processor time, as a share of the first site's | {ratio_of(standby_ms, first_ms['RESUME']):.2f} |",
+        f"| The standby's processor time, as a share of the first site's | {share:.2f} |",
     ]
 
 
