@@ -303,3 +303,16 @@ def test_demotion_with_full_disks_does_not_wait_for_ever():
     with pytest.raises(TxndbError, match="has not confirmed its last increment"):
         standby.first.at(1, DEMOTE)
     assert standby.at(1, PROMOTE)[0][1] is True
+
+
+def test_promotion_names_what_depends_on_a_temporary_object():
+    standby = following_by_hand(
+        "CREATE FUNCTION pg_temp.one(int) RETURNS int IMMUTABLE RETURN 1",
+        "CREATE TABLE checked (k int CONSTRAINT odd CHECK (pg_temp.one(k) = 1))",
+        "CREATE VIEW sound AS SELECT 't_pkey'::regclass AS index, ARRAY[t] AS rows FROM t",
+    )
+    connection = standby.connect(1)
+    standby.execute(connection, PROMOTE)
+    (message,) = (notice.message for notice in notices_of(connection) if "temporary" in notice.message)
+    assert message.startswith('"checked" in database "defaultdb"')
+    assert standby.at(1, "ALTER TABLE checked DROP CONSTRAINT odd", "TABLE checked") == []

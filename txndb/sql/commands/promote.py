@@ -92,6 +92,9 @@ def _findings(promoted: promotion.Promoted) -> Iterator[tuple[str, str, str]]:
     for name in promoted.subscriptions:
         hint = "Give it a slot with ALTER SUBSCRIPTION, and enable it."
         yield "WARNING", f"subscription {name} is disabled, and detached from its slot", hint
+    for name in promoted.dangling_objects:
+        hint = "Drop it, or the constraint, index, default or column that uses the temporary object."
+        yield "WARNING", f"{name} depends on a temporary object of the first site, which is not here", hint
     for name in promoted.unfinished_indexes:
         yield "WARNING", f"index {name} is not valid, and no job builds it", "Run REINDEX INDEX, or drop it."
     yield (

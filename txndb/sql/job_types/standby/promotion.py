@@ -13,7 +13,16 @@ from txndb.encoding.locations import IndexLocation
 from txndb.exceptions import OutcomeUnknownError, SqlError, TxndbError, best_effort, sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.backup.history import read_recovered_us, record_recovery
-from txndb.sql.catalog.descriptors import STANDBY_ID, Descriptor, SequenceDesc, SubscriptionDesc, TableDesc
+from txndb.sql.catalog.dependencies import edges_of
+from txndb.sql.catalog.descriptors import (
+    FIRST_USER_ID,
+    STANDBY_ID,
+    Descriptor,
+    SchemaObject,
+    SequenceDesc,
+    SubscriptionDesc,
+    TableDesc,
+)
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import sequence_key, write_changes
 from txndb.sql.executor.sequences.counter import Counter
@@ -40,6 +49,8 @@ class Promoted(NamedTuple):
     """Whether the standby has had a forced recovery, so that it may lack data from before its position."""
     exhausted_sequences: list[str] = []
     """The sequences that have no value left after they were advanced."""
+    dangling_objects: list[str] = []
+    """The objects that depend on temporary ones, which no backup has."""
 
 
 def not_a_standby() -> SqlError:
@@ -164,7 +175,10 @@ class _Promotion:
         subscriptions = [one for one in catalog.descriptors.values() if isinstance(one, SubscriptionDesc)]
         exhausted = await self._accept_writes(block, txn, catalog, [one.detached() for one in subscriptions])
         names = sorted(_qualified(catalog, one, one.name) for one in subscriptions)
-        return Promoted(state, names, sorted(_unfinished_indexes(catalog)), was_recovered, exhausted)
+        unfinished = sorted(_unfinished_indexes(catalog))
+        return Promoted(
+            state, names, unfinished, was_recovered, exhausted, sorted(_dangling_objects(catalog))
+        )
 
     async def _accept_writes(
         self, block: Block, txn: Txn, catalog: Catalog, put: list[Descriptor]
@@ -191,7 +205,7 @@ class _Promotion:
         return sorted(exhausted)
 
 
-def _qualified(catalog: Catalog, owner: SequenceDesc | SubscriptionDesc | TableDesc, name: str) -> str:
+def _qualified(catalog: Catalog, owner: SchemaObject, name: str) -> str:
     return f'"{name}" in database "{catalog.descriptors[owner.database_id].name}"'
 
 
@@ -199,3 +213,11 @@ def _unfinished_indexes(catalog: Catalog) -> Iterator[str]:
     for table in catalog.descriptors.values():
         if isinstance(table, TableDesc):
             yield from (_qualified(catalog, table, index.name) for index in table.indexes if not index.valid)
+
+
+def _dangling_objects(catalog: Catalog) -> Iterator[str]:
+    for found in catalog.descriptors.values():
+        if isinstance(found, SchemaObject):
+            target_ids = {edge.target.object_id for edge in edges_of(found)}
+            if any(one >= FIRST_USER_ID and catalog.entry(one) is None for one in target_ids):
+                yield _qualified(catalog, found, found.name)
