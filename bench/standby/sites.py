@@ -144,8 +144,8 @@ def main() -> None:
         "--megabytes", type=int, nargs="*", default=[100, 1000], help="the sizes of a further table"
     )
     parser.add_argument("--rounds", type=positive, default=2, help="the losses at each size")
-    parser.add_argument("--phases", type=int, default=8, help="the pairs of phases that measure the costs")
-    parser.add_argument("--seconds", type=float, default=10.0, help="the length of a phase")
+    parser.add_argument("--phases", type=int, default=24, help="the pairs of phases that measure the costs")
+    parser.add_argument("--seconds", type=float, default=6.0, help="the length of a phase")
     arguments = parser.parse_args()
     lines = ["| Figure | Measured |", "|---|---|"]
     for megabytes in arguments.megabytes:

@@ -14,6 +14,7 @@ from txndb.sim.machine.disk import FREE_BYTES
 from txndb.sql.backup.archive import BackupWriter
 from txndb.sql.backup.history import record_recovery
 from txndb.sql.catalog.store import garbage_span
+from txndb.sql.jobs.records import read_job
 from txndb.txn.run import run
 
 ROWS = "SELECT * FROM t ORDER BY k"
@@ -125,6 +126,14 @@ def test_another_node_finishes_a_step_with_the_same_end():
     standby.first.at(1, INCREMENT)
     standby.until(lambda state: state.position >= wanted_ts)
     assert standby.difference() == ""
+
+
+def test_stopping_node_hands_the_job_over_before_its_claim_expires():
+    standby = following_by_hand(nodes=3)
+    runner = next(number for number in (1, 2, 3) if standby.node(number).sql.services.jobs.claims)
+    standby.run(standby.hosts[runner - 1].stop())
+    job = standby.read(lambda kv: read_job(kv.snapshot(), 1))
+    assert job.node != runner
 
 
 def test_damaged_file_leaves_the_last_good_state_until_it_is_put_back():

@@ -45,6 +45,7 @@ JOB_SPECS: Final = {
         needs_location=True,
         counts_as_load=False,
         has_run_limit=False,
+        is_handed_over=True,
         cancel_refusal=Refusal("keeps the standby following", "Use PAUSE JOB, or ALTER CLUSTER PROMOTE."),
     ),
     JobType.SUBSCRIPTION: JobSpec(
