@@ -28,10 +28,12 @@ from txndb.sim.machine.loop import VirtualLoop
 from txndb.sim.overload import overloaded
 from txndb.sim.slowleases import SLOW_LEASES
 from txndb.sim.suspicion import SUSPICIOUS
+from txndb.sql.backup import archive, merges, restore
 from txndb.sql.ddl.index_data import backfill, garbage
 from txndb.sql.executor.constraints import child_search, foreign_keys, pending_checks
 from txndb.sql.executor.modify import modify_table
 from txndb.sql.job_types import concurrent_index
+from txndb.sql.job_types.standby import changed_rows
 from txndb.sql.replication import epochs, slots, sorting
 from txndb.sql.session.advisory import table as advisory
 from txndb.storage import changes, recent_changes, version_files
@@ -135,6 +137,14 @@ async def _store_piece_late(writer: ingest_writer.IngestWriter, *arguments: Any)
 
 
 SLOW_INGESTS: Final = (Variant(ingest_writer.IngestWriter, "_store_piece", _store_piece_late),)
+QUICK_MERGES: Final = (
+    Variant(merges, "PERIODS_US", (2_000_000, 6_000_000, 18_000_000)),
+    Variant(merges, "DELAY_US", 200_000),
+    Variant(archive, "INLINE_BYTES_MAX", 600),
+    Variant(restore, "COMBINED_BYTES_MAX", 1_000),
+    Variant(changed_rows, "BATCH_BYTES", 300),
+)
+"""Increments are merged while a standby still reads them, and many have data files."""
 
 
 @contextmanager
@@ -150,6 +160,7 @@ def scaled(seed: int, stresses: tuple[str, ...] | None = None) -> Iterator[None]
         "slow_ingests": (SLOW_INGESTS, seed % 5 < 2),
         "pieces": (PIECES, seed % 2 == 1),
         "rounds": ((Variant(Rounds, "admit_commit", lambda self: True),), seed % 7 < 3),
+        "quick_merges": (QUICK_MERGES, seed % 11 < 7),
         "late_answers": (LATE_ANSWERS, False),
         "hasty_drops": (HASTY_DROPS, False),
         "overload": (overloaded(seed, always=True), bool(overloaded(seed))),

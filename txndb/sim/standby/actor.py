@@ -14,16 +14,14 @@ from __future__ import annotations
 
 import asyncio
 import enum
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
-from contextlib import asynccontextmanager, suppress
-from typing import Any, Final, TypeVar
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any, Final
 
 from msgspec.structs import replace
 
-from txndb.exceptions import TxndbError
 from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
-from txndb.sim.clients import ConnectionLostError, SimConnection
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.process import NodeCore
 from txndb.sim.nemesis import Nemesis
@@ -33,6 +31,7 @@ from txndb.sim.schedule import Schedule
 from txndb.sim.seeds import derive
 from txndb.sim.standby.changes import DATABASE, SET_UP, draw_change, draw_last_write, draw_transfer
 from txndb.sim.standby.comparison import read_as_client, read_stored, stored_difference
+from txndb.sim.standby.sessions import INTERRUPTIONS, NotYetError, Sessions
 from txndb.sim.standby.site import LATE_INGEST_S_MAX, FaultyBucket, Supervisor, second_site
 from txndb.sql.backup.archive import MANIFEST, decode_page
 from txndb.sql.backup.links import name_prefix
@@ -43,10 +42,7 @@ from txndb.sql.jobs.standby_state import StandbyState, read_standby_state
 from txndb.sql.session.session import Session
 from txndb.storage.history import Period
 
-T = TypeVar("T")
 LOCATION: Final = "continuous"
-TIMEOUT_US: Final = 30_000_000
-CATCH_UP_S: Final = 120.0
 NODE_FAULTS: Final = (
     "kill",
     "kill_leader",
@@ -71,7 +67,6 @@ _WRITES: Final = (
     "CREATE TEMP TABLE scratch (id int)",
     "CREATE TABLE copied AS TABLE accounts",
 )
-_INTERRUPTIONS: Final = (TxndbError, ConnectionLostError)
 
 
 class Ending(enum.Enum):
@@ -87,6 +82,7 @@ class StandbyActor:
         shared = first[0].shared
         self._rng = rng = derive(options.seed, "standby")
         self._problem: Callable[[str], None] = lambda text: problem(f"standby: {text}")
+        self._sessions = Sessions(rng, self._problem)
         self._counts = shared.trace.counts
         self._files: dict[str, bytes] = {}
         self._buckets = FaultyBucket(LOCATION, self._files), FaultyBucket(LOCATION, self._files)
@@ -113,27 +109,33 @@ class StandbyActor:
             host.start()
             await self._supervisor.has_started.wait()
             self._supervisor.has_started.clear()
-        await self._run(self._first, [f"CREATE DATABASE {DATABASE}"], "defaultdb")
-        await self._run(self._first, SET_UP)
+        await self._sessions.run(self._first, [f"CREATE DATABASE {DATABASE}"], "defaultdb")
+        await self._sessions.run(self._first, SET_UP)
         await self._hold_versions(Timestamp(1))
         encryption = self._rng.choice(("", f", encryption_key = '{'5a' * 32}'"))
         schedule = (
             f"CREATE SCHEDULE continuous FOR BACKUP INTO '{LOCATION}' WITH {encryption[2:] or 'unencrypted'} "
-            "RECURRING '1 second' FULL BACKUP '* * * * *' WITH SCHEDULE OPTIONS retention = '15 minutes'"
+            "RECURRING '1 second' FULL BACKUP '20 seconds' WITH SCHEDULE OPTIONS retention = '90 seconds'"
         )
-        await self._run(self._first, [schedule])
+        await self._sessions.run(self._first, [schedule])
         follow = f"RESTORE FROM LATEST IN '{LOCATION}' WITH follow, detached{encryption}"
-        await self._persist("begin to follow", lambda: self._run(self.hosts, [follow], "defaultdb"))
+        await self._sessions.persist(
+            "begin to follow", lambda: self._sessions.run(self.hosts, [follow], "defaultdb")
+        )
 
     def activities(self) -> list[Coroutine[Any, Any, None]]:
         """Return the work that runs during the faults, until it is cancelled."""
         return [
-            self._repeat(0.15, lambda: self._run(self._first, draw_change(self._rng))),
-            self._repeat(0.2, lambda: self._run(self._first, draw_transfer(self._rng))),
-            self._repeat(0.7, self._compare),
-            self._repeat(1.5, self._try_write),
+            self._sessions.repeat(0.15, lambda: self._sessions.run(self._first, draw_change(self._rng))),
+            self._sessions.repeat(0.2, lambda: self._sessions.run(self._first, draw_transfer(self._rng))),
+            self._sessions.repeat(0.7, self._compare),
+            self._sessions.repeat(1.5, self._try_write),
             self._promote_at_random(),
-            *((self._nemesis.run(), self._repeat(2.0, self._disturb_location)) if self._has_faults else ()),
+            *(
+                (self._nemesis.run(), self._sessions.repeat(2.0, self._disturb_location))
+                if self._has_faults
+                else ()
+            ),
         ]
 
     async def settle(self) -> None:
@@ -141,20 +143,23 @@ class StandbyActor:
         await self._nemesis.heal()
         for bucket in self._buckets:
             bucket.heal()
-        state = await self._persist("read its state", self._read_state)
+        state = await self._sessions.persist("read its state", self._read_state)
         if not state.promoted_us:
-            wanted_ts = await self._persist("read the source's time", self._source_time)
-            await self._persist("catch up", lambda: self._require_position(wanted_ts))
+            wanted_ts = await self._sessions.persist("read the source's time", self._source_time)
+            await self._sessions.persist("catch up", lambda: self._require_position(wanted_ts))
             await (
-                self._switch() if self._ending is Ending.PLANNED else self._persist("promote", self._promote)
+                self._switch()
+                if self._ending is Ending.PLANNED
+                else self._sessions.persist("promote", self._promote)
             )
-        await self._persist("be used after its promotion", self._use_promoted)
+        await self._sessions.persist("be used after its promotion", self._use_promoted)
         self._keep_versions()
-        await self._persist("be compared after its promotion", self._check_promoted)
-        await self._persist(
-            "stop the backups", lambda: self._run(self._first, ["DROP SCHEDULE IF EXISTS continuous"])
+        await self._sessions.persist("be compared after its promotion", self._check_promoted)
+        await self._sessions.persist(
+            "stop the backups",
+            lambda: self._sessions.run(self._first, ["DROP SCHEDULE IF EXISTS continuous"]),
         )
-        await self._persist("release its versions", lambda: self._hold_versions(None))
+        await self._sessions.persist("release its versions", lambda: self._hold_versions(None))
         for host in self.hosts:
             host.lost = True
             host.kill()
@@ -167,7 +172,7 @@ class StandbyActor:
         lowest = self._position
         if not (await self._read_state()).position:
             return
-        async with self._connected(self.hosts) as standby:
+        async with self._sessions.connected(self.hosts) as standby:
             await standby.execute(
                 "BEGIN" if is_recent else "BEGIN AS OF SYSTEM TIME follower_read_timestamp()"
             )
@@ -183,7 +188,7 @@ class StandbyActor:
             self._position = max(self._position, state.position)
             seen = await read_as_client(standby)
         await self._compare_stored(at, state)
-        async with self._connected(self._first) as source:
+        async with self._sessions.connected(self._first) as source:
             await source.execute(f"BEGIN AS OF SYSTEM TIME {state.position_us}")
             await source.execute("SET LOCAL txndb.columnar = off")
             expected = await read_as_client(source)
@@ -210,16 +215,16 @@ class StandbyActor:
             before_ts = Timestamp(written_ts - 1)
             return before_ts, await read_standby_state(kv.snapshot(before_ts))
 
-        before_ts, state = await self._call(self.hosts, read)
+        before_ts, state = await self._sessions.call(self.hosts, read)
         if state is not None and state.position:
             await self._compare_stored(before_ts, state)
 
     async def _compare_stored(self, at: Timestamp | None, state: StandbyState, source_ts: int = 0) -> None:
         source_ts = source_ts or state.position
-        found = await self._call(
+        found = await self._sessions.call(
             self.hosts, lambda one: read_stored(one.services.kv, at, has_temporary=False)
         )
-        expected = await self._call(
+        expected = await self._sessions.call(
             self._first, lambda one: read_stored(one.services.kv, Timestamp(source_ts), has_temporary=True)
         )
         if source_ts != state.position:  # A demoted cluster's sessions may have reserved ids since.
@@ -231,7 +236,7 @@ class StandbyActor:
         sql = self._rng.choice(_WRITES)
         async with self._writing:
             if not self._required_name:
-                await self._run(self.hosts, ["SET default_transaction_read_only = off", sql])
+                await self._sessions.run(self.hosts, ["SET default_transaction_read_only = off", sql])
                 self._problem(f"it has accepted {sql}")
 
     def _keep_versions(self) -> None:
@@ -244,12 +249,12 @@ class StandbyActor:
         async def read(session: Session) -> Timestamp:
             return session.services.kv.snapshot().fix()
 
-        return await self._call(self._first, read)
+        return await self._sessions.call(self._first, read)
 
     async def _require_position(self, wanted_ts: Timestamp) -> None:
         state = await self._read_state()
         if state.position < wanted_ts and not state.promoted_us:
-            raise _NotYetError(f"its position is {state.position}, and its problem is {state.problem}")
+            raise NotYetError(f"its position is {state.position}, and its problem is {state.problem}")
 
     # --- promotion
 
@@ -269,8 +274,8 @@ class StandbyActor:
             try:
                 await self._promote()
                 return
-            except _INTERRUPTIONS as error:
-                self._reject_internal(error)
+            except INTERRUPTIONS as error:
+                self._sessions.reject_internal(error)
             finally:
                 self._buckets[1].is_down = False
 
@@ -278,41 +283,47 @@ class StandbyActor:
         async with self._writing:
             self._required_name = self._required_name or self._latest_name()
         if not (await self._read_state()).promoted_us:
-            await self._run(self.hosts, [self._ending.value], "defaultdb")
+            await self._sessions.run(self.hosts, [self._ending.value], "defaultdb")
 
     async def _switch(self) -> None:
         """Demote the source while its clients write, promote the standby, and let the source write again."""
         writers = [
             asyncio.create_task(
-                self._repeat(0.01, lambda: self._run(self._first, draw_last_write(self._rng), idle_s=1.0))
+                self._sessions.repeat(
+                    0.01, lambda: self._sessions.run(self._first, draw_last_write(self._rng), idle_s=1.0)
+                )
             )
             for _ in range(5)
         ]
         try:
             await asyncio.sleep(0.5 + self._rng.random())
-            await self._persist("be demoted", lambda: self._run(self._first, [Ending.PLANNED.value]))
+            await self._sessions.persist(
+                "be demoted", lambda: self._sessions.run(self._first, [Ending.PLANNED.value])
+            )
             self._ending = Ending.PLAIN
-            await self._persist("promote", self._promote)
+            await self._sessions.persist("promote", self._promote)
             await asyncio.sleep(5.0)  # A writer that the demotion has missed commits meanwhile.
         finally:
             for writer in writers:
                 writer.cancel()
-        state = await self._persist("read its state", self._read_state)
+        state = await self._sessions.persist("read its state", self._read_state)
         if not state.is_complete:
             self._problem("a planned switch has not reached the last increment")
-        source_ts = await self._persist("read the source's time", self._source_time)
+        source_ts = await self._sessions.persist("read the source's time", self._source_time)
         self._keep_versions()
-        await self._persist("be compared", lambda: self._compare_stored(None, state, source_ts))
-        await self._persist("be promoted again", lambda: self._run(self._first, [Ending.PLAIN.value]))
+        await self._sessions.persist("be compared", lambda: self._compare_stored(None, state, source_ts))
+        await self._sessions.persist(
+            "be promoted again", lambda: self._sessions.run(self._first, [Ending.PLAIN.value])
+        )
         self._counts["standby_switched"] += 1
 
     async def _use_promoted(self) -> None:
         name = f"filled{self._rng.randrange(1 << 30)}"
         fill = f"CREATE TABLE {name} AS SELECT id, repeat('y', 50) AS note FROM generate_series(1, 80) id"
-        await self._run(self.hosts, [fill, f"CREATE INDEX ON {name} (id)"])
+        await self._sessions.run(self.hosts, [fill, f"CREATE INDEX ON {name} (id)"])
         await asyncio.sleep(LATE_INGEST_S_MAX)
-        await self._call(self.hosts, lambda session: collect_garbage(session.services.kv))
-        rows = await self._run(
+        await self._sessions.call(self.hosts, lambda session: collect_garbage(session.services.kv))
+        rows = await self._sessions.run(
             self.hosts, [f"SELECT count(*), count(*) FILTER (WHERE note LIKE 'y%') FROM {name}"]
         )
         if rows != [(80, 80)]:
@@ -326,10 +337,10 @@ class StandbyActor:
         if self._ending is Ending.PLAIN and reached < self._required_name[: len(reached)]:
             self._problem(f"a plain promotion has stopped at {reached}, before backup {self._required_name}")
         await self._compare_stored(None, state)
-        for (database,) in await self._run(
+        for (database,) in await self._sessions.run(
             self.hosts, ["SELECT datname FROM pg_database WHERE NOT datistemplate"]
         ):
-            if rows := await self._run(self.hosts, ["INSPECT DATABASE"], database):
+            if rows := await self._sessions.run(self.hosts, ["INSPECT DATABASE"], database):
                 self._problem(f"the promoted database {database} is damaged: {rows[0]}")
         self._counts["standby_promoted"] += 1
 
@@ -358,64 +369,10 @@ class StandbyActor:
         finally:
             bucket.heal()
 
-    # --- sessions
-
-    async def _repeat(self, mean_pause_s: float, work: Callable[[], Awaitable[object]]) -> None:
-        while True:
-            await asyncio.sleep(2 * self._rng.random() * mean_pause_s)
-            try:
-                await work()
-            except _INTERRUPTIONS as error:
-                self._reject_internal(error)
-
-    async def _persist(self, what: str, work: Callable[[], Awaitable[T]]) -> T:
-        """Repeat work on the healed sites until it succeeds, which it must."""
-        loop = asyncio.get_running_loop()
-        limit_s = loop.time() + CATCH_UP_S
-        while True:
-            try:
-                return await work()
-            except (*_INTERRUPTIONS, _NotYetError) as error:
-                self._reject_internal(error)
-                if loop.time() > limit_s:
-                    self._problem(f"it could not {what} in {CATCH_UP_S:.0f} s: {error}")
-            await asyncio.sleep(0.5)
-
-    def _reject_internal(self, error: Exception) -> None:
-        if isinstance(error, TxndbError) and error.code == SqlState.INTERNAL_ERROR:
-            self._problem(f"a statement has failed with an internal error: {error}")
-
-    @asynccontextmanager
-    async def _connected(
-        self, hosts: list[SimHost], database: str = DATABASE
-    ) -> AsyncIterator[SimConnection]:
-        ready = [host for host in hosts if host.ready]
-        if not ready:
-            raise ConnectionLostError("no node is ready")
-        connection = SimConnection(self._rng.choice(ready), TIMEOUT_US)
-        try:
-            await connection.open(database)
-            yield connection
-        finally:
-            connection.close()
-
-    async def _run(
-        self, hosts: list[SimHost], statements: Sequence[str], database: str = DATABASE, idle_s: float = 0.0
-    ) -> list[tuple[Any, ...]]:
-        """Run statements in a new session, with a random pause before each, and return the rows of the last."""
-        rows: list[tuple[Any, ...]] = []
-        async with self._connected(hosts, database) as connection:
-            for sql in statements:
-                await asyncio.sleep(self._rng.random() * idle_s)
-                rows = (await connection.execute(sql)).rows
-        return rows
-
-    async def _call(self, hosts: list[SimHost], work: Callable[[Session], Awaitable[T]]) -> T:
-        async with self._connected(hosts, "defaultdb") as connection:
-            return await connection.run(work)
+    # --- the sites' state
 
     async def _read_state(self) -> StandbyState:
-        state = await self._call(
+        state = await self._sessions.call(
             self.hosts, lambda session: read_standby_state(session.services.kv.snapshot())
         )
         assert state is not None
@@ -425,11 +382,7 @@ class StandbyActor:
 
     async def _hold_versions(self, at: Timestamp | None) -> None:
         hold = None if at is None else ProtectedTimestamp(at, (), until=TIMESTAMP_MAX)
-        await self._call(self._first, lambda session: set_hold(session.services.kv, _HOLDER, hold))
-
-
-class _NotYetError(Exception):
-    """The standby has not come as far as it must."""
+        await self._sessions.call(self._first, lambda session: set_hold(session.services.kv, _HOLDER, hold))
 
 
 async def _snapshot_of_transaction(session: Session) -> Timestamp | None:

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import Final
 
 from txndb.sql.backup.archive import Archive, Manifest, decode_page
 from txndb.sql.job_types.standby.catalog_change import CatalogChange
 from txndb.sql.session.blocks.block import Block
 from txndb.txn.api import Txn
 
-BATCH_BYTES: Final = 2 * 1024 * 1024
+BATCH_BYTES = 2 * 1024 * 1024
 """So many bytes of pages are written together. A key that changes several times in them is written once."""
 
 
