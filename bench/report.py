@@ -55,6 +55,8 @@ UNPUBLISHED = {
     "unclustered": "queries/vectors.py --data unclustered",
     "placement": "cluster/placement.py",
     "catalog": "size/catalog.py",
+    "idle source": "standby/idle_source.py",
+    "long chain": "standby/long_chain.py",
     "costs": "queries/costs.py",
 }
 """Further benchmarks that `--only` can run. The manual has no tables of them."""

@@ -196,6 +196,19 @@ def test_failing_location_is_reported_and_causes_a_gap_only_after_the_hold(monke
     assert world.at(1, *RESTORE) == [(3, 30)]
 
 
+def test_deleted_marker_is_reported_with_its_remedy():
+    world = running()
+    files = world.hosts[0].shared.buckets["b"].files
+    (marker,) = (name for name in files if name.startswith("schedule-"))
+    del files[marker]
+    world.restart(1)
+    world.wait(2)
+    assert marker in problem(world) and "put an empty one in its place" in problem(world)
+    files[marker] = b""
+    world.wait(10)
+    assert problem(world) is None
+
+
 def test_pausing_and_canceling_leave_no_gap_and_dropping_releases_the_versions():
     world = running()
     ((job_id, _, _),) = world.at(1, JOB)

@@ -111,6 +111,8 @@ def test_commands_for_the_standby_itself_work():
     assert (
         world.execute(world.connect(1, "template1"), "TABLE pg_largeobject_metadata") == []
     )  # as pg_dumpall asks
+    owner = "SELECT nspowner::regrole::text FROM pg_namespace WHERE nspname = 'public'"
+    assert world.execute(world.connect(1, "template1"), owner) == [("pg_database_owner",)]
     assert copied_data(world) == last_state
 
 

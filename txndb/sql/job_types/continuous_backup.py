@@ -281,6 +281,7 @@ class _ContinuousRun:
         except SqlError as error:
             if error.code != SqlState.UNDEFINED_FILE:
                 raise
+            error.message += "; if that file was deleted, put an empty one in its place"
             self._problems[_INCREMENTS] = JobError.of(error)
             await self._claim.release(error)
             raise ClaimLostError from None

@@ -46,6 +46,7 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.large_objects import LargeObject
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.templates import database_or_template
 
 T = TypeVar("T", bound=Securable)
 _ON_ALL: Final = {
@@ -76,7 +77,9 @@ def as_in(catalog: Catalog, database_id: int, found: T) -> T:
     Only the schema `public` changes: all databases share its descriptor, and each stores its own owner and ACL for it.
     """
     if found.id == PUBLIC_SCHEMA_ID and isinstance(
-        database := catalog.role_or_database(database_id), DatabaseDesc
+        # A standby's sessions may use a template that is not stored.
+        database := catalog.role_or_database(database_id) or database_or_template(catalog, database_id),
+        DatabaseDesc,
     ):
         return replace(found, owner_id=database.public_owner_id, acl=database.public_acl)
     return found
