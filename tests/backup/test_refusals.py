@@ -71,3 +71,17 @@ def test_a_backup_of_a_later_cluster_version_is_not_restored(world):
     held.hosts[0].shared.buckets.update(world.hosts[0].shared.buckets)
     with pytest.raises(SqlError, match=f"the backup needs cluster version {BINARY_VERSION}"):
         held.at(1, "RESTORE FROM 'b'")
+
+
+def test_a_cluster_restores_its_own_backup_while_a_raise_of_its_version_is_stuck():
+    world = LeaseWorld(binary_version=PREVIOUS_VERSION)
+    world.hosts[0].binary_version = BINARY_VERSION
+    world.restart(1)
+    world.run(world.connect(1).run(lambda _: world.node(1).version.learn(BINARY_VERSION, PREVIOUS_VERSION)))
+    world.at(1, "CREATE TABLE t AS SELECT 1 AS k", "BACKUP TABLE t INTO 'b'", "DROP TABLE t")
+    assert (world.node(1).promised_version, world.node(1).version_in_use) == (
+        BINARY_VERSION,
+        PREVIOUS_VERSION,
+    )
+    assert world.at(1, "RESTORE TABLE t FROM 'b'", "TABLE t") == [(1,)]
+    dispose_worlds()

@@ -236,7 +236,11 @@ async def _restore(
     wall_us = as_of_wall_us(session.services, session.env, node.as_of, params) if node.as_of else None
     last, at = await find_covering_backup(archive, wall_us)
     options = dict(node.options)
-    if last.cluster_version > session.services.kv.version_in_use:
+    # A backup names the version that its node has promised, although the cluster may never get to use that one. Its
+    # contents are then older, or else all members of that cluster have made the same promise.
+    kv = session.services.kv
+    is_own = last.cluster == session.services.admin.cluster_name
+    if last.cluster_version > (kv.promised_version if is_own else kv.version_in_use):
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED, f"the backup needs cluster version {last.cluster_version}"
         )
