@@ -103,7 +103,7 @@ def main(
     standby: bool = False,
 ) -> None:
     """Run seeds until the time is up or the process is interrupted. Print each violation with the command that
-    replays it, and a summary at the end.
+    replays it, and a summary at the end. With --standby, seeds that cannot have one are skipped.
     """
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     request = Request(
@@ -114,6 +114,8 @@ def main(
         real_periods=real_periods,
         has_standby=standby,
     )
+    if standby and not any(request.options(first_seed + number).has_standby for number in range(200)):
+        raise click.UsageError("no run with these options can have a standby")
     deadline = time.monotonic() + minutes * 60
     goal = f"{minutes:g} minutes"
     if operations and click.get_current_context().get_parameter_source("minutes") is ParameterSource.DEFAULT:
@@ -123,7 +125,7 @@ def main(
     totals = Totals()
     seeds = itertools.takewhile(
         lambda _: time.monotonic() <= deadline and summary.operations["ok"] < (operations or math.inf),
-        itertools.count(first_seed),
+        (seed for seed in itertools.count(first_seed) if not standby or request.options(seed).has_standby),
     )
     stopped = False
     sorts: set[str] = set()
