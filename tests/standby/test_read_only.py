@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.cluster.lease_world import dispose_worlds, leased
+from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
 from tests.support.second_site import bank, following_by_hand
 from tests.support.standby import DEMOTE, PROMOTE, code_of, copied_data, demote
 from txndb.sql.catalog.descriptors import STANDBY_ID
@@ -209,3 +209,8 @@ def test_mark_of_a_standby_is_no_object_that_sql_shows_or_copies():
     world.at(1, PROMOTE, "DROP TABLE t")
     world.at(1, f"RESTORE TABLE t AS OF SYSTEM TIME '{demoted_at}'")
     assert world.at(1, "INSERT INTO t (v) VALUES (3) RETURNING v") == [(3,)]
+
+
+def test_pg_proc_lists_the_function_that_tells_the_sites_apart():
+    world = LeaseWorld(started=1, machines=1)
+    assert world.at(1, "SELECT oid FROM pg_proc WHERE proname = 'pg_is_in_recovery'") == [(14741,)]

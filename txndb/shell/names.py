@@ -32,21 +32,23 @@ ORDER BY 3, 2"""
 _SETTINGS: Final = """\
 SELECT lower(name), context IN ('user', 'superuser'), vartype, enumvals FROM pg_catalog.pg_settings ORDER BY 1"""
 INTERNAL_TABLES: Final = """buckets columnar_copies commits contention dropped_objects duties history_holds jobs leases
-memory nodes object_versions queues range_load ranges replicas replication_slots schedules subscriptions zones"""
+memory nodes object_versions queues range_load ranges replicas replication_slots schedules standby subscriptions
+zones"""
 """The tables of the schema `txndb_internal`, which the system catalog does not list."""
 UNLISTED_FUNCTIONS: Final = """coalesce currval follower_read_timestamp greatest has_largeobject_privilege
 jsonb_populate_record_valid lastval least nextval nullif pg_advisory_lock pg_advisory_lock_shared pg_advisory_unlock
 pg_advisory_unlock_all pg_advisory_unlock_shared pg_advisory_xact_lock pg_advisory_xact_lock_shared pg_basetype
 pg_cancel_backend pg_clear_attribute_stats pg_clear_relation_stats pg_conf_load_time pg_copy_logical_replication_slot
 pg_create_logical_replication_slot pg_current_wal_flush_lsn pg_current_wal_insert_lsn pg_current_wal_lsn
-pg_drop_replication_slot pg_function_is_visible pg_get_acl pg_get_function_arguments
-pg_get_function_identity_arguments pg_get_function_result pg_get_sequence_data pg_input_error_info pg_input_is_valid
-pg_last_wal_receive_lsn pg_last_wal_replay_lsn pg_listening_channels pg_logical_slot_get_binary_changes
-pg_logical_slot_get_changes pg_logical_slot_peek_binary_changes pg_logical_slot_peek_changes pg_notify pg_reload_conf
-pg_replication_slot_advance pg_restore_attribute_stats pg_restore_relation_stats pg_sequence_called
-pg_sequence_last_value pg_sequence_next pg_sleep pg_sleep_for pg_sleep_until pg_terminate_backend pg_try_advisory_lock
-pg_try_advisory_lock_shared pg_try_advisory_xact_lock pg_try_advisory_xact_lock_shared setval system_user
-to_regtypemod txndb_partitions"""
+pg_drop_replication_slot pg_function_is_visible pg_get_acl pg_get_function_arguments pg_get_function_identity_arguments
+pg_get_function_result pg_get_sequence_data pg_get_wal_replay_pause_state pg_input_error_info pg_input_is_valid
+pg_is_wal_replay_paused pg_last_wal_receive_lsn pg_last_wal_replay_lsn pg_last_xact_replay_timestamp
+pg_listening_channels pg_logical_slot_get_binary_changes pg_logical_slot_get_changes pg_logical_slot_peek_binary_changes
+pg_logical_slot_peek_changes pg_notify pg_promote pg_reload_conf pg_replication_slot_advance pg_restore_attribute_stats
+pg_restore_relation_stats pg_sequence_called pg_sequence_last_value pg_sequence_next pg_sleep pg_sleep_for
+pg_sleep_until pg_terminate_backend pg_try_advisory_lock pg_try_advisory_lock_shared pg_try_advisory_xact_lock
+pg_try_advisory_xact_lock_shared pg_wal_replay_pause pg_wal_replay_resume setval system_user to_regtypemod
+txndb_partitions"""
 """The functions that txndb's `pg_proc` lacks, and the expressions that look like functions."""
 _SWITCH: Final = ["on", "off"]
 

@@ -255,6 +255,9 @@ def test_migration_blocks_nobody_while_it_waits_out_the_lease_of_a_dead_process(
         world.at(3, "TABLE t")
     else:
         world.hosts[2].kill()
+        world._until(
+            lambda: 3 not in world.hosts[1].env.transport.peers
+        )  # LOCK TABLE asks each connected node.
     assert migration.send(INDEX) == WAITS
     writer.do("TABLE t", WRITE, "BEGIN", "LOCK TABLE u", "COMMIT")
     assert migration.outcome(5) == OK

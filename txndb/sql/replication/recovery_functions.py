@@ -71,7 +71,6 @@ def _refuse_control(verb: str, context: CatalogContext) -> NoReturn:
 
 def recovery_functions(kv: KV) -> Iterator[CatalogFunction]:
     function = partial(CatalogFunction, volatility="v", reads_catalog=False)
-    yield function("pg_is_in_recovery", (), BOOL, lambda context: context.info.on_standby)
     yield function("pg_last_xact_replay_timestamp", (), TIMESTAMPTZ, partial(_replay_timestamp, kv))
     for name in ("pg_last_wal_receive_lsn", "pg_last_wal_replay_lsn"):
         yield function(name, (), PG_LSN, partial(_replay_lsn, kv))

@@ -473,6 +473,14 @@ def _of_session() -> Rows:
     yield f("pg_jit_available", (), BOOL, _constant(False))
     yield f("pg_safe_snapshot_blocking_pids", (INT4,), array_of(INT4), _constant([]))
     yield f("pg_settings_get_flags", (TEXT,), TEXT_ARRAY, _setting_flags)
+    yield f(
+        "pg_is_in_recovery",
+        (),
+        BOOL,
+        lambda context: context.info.on_standby,
+        volatility="v",
+        reads_catalog=False,
+    )
     yield f("pg_my_temp_schema", (), OID, _my_temporary)
     yield f("pg_is_other_temp_schema", (OID,), BOOL, _other_temporary)
     for what in sorted(_COUNTED):
