@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
+from txndb.encoding.keys import SEQUENCES, prefix_end
 from txndb.exceptions import sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.datum import Datum
@@ -14,6 +15,7 @@ from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import StandbyDesc
 from txndb.sql.catalog.store import write_changes
 from txndb.sql.commands.jobs import require_writable
+from txndb.sql.executor.sequences.counter import flagged_as_demoted, proves_primary
 from txndb.sql.jobs.records import JobRecord, Status, read_active
 from txndb.sql.jobs.schedules import Schedule, read_schedules
 from txndb.sql.parse.ast.cluster import DemoteCluster
@@ -22,6 +24,7 @@ from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
+from txndb.txn.api import Lock
 
 TAG: Final = "ALTER CLUSTER"
 POLL_S: Final = 0.05
@@ -41,6 +44,8 @@ async def demote_cluster(
         if c.catalog.standby is None:
             demoted = StandbyDesc(is_demoted=True)
             write_changes(c.txn, [demoted], ())
+            async for page in c.txn.scan(SEQUENCES, prefix_end(SEQUENCES), lock=Lock.EXCLUSIVE):
+                c.txn.put_all({key: flagged_as_demoted(row) for key, row in page if proves_primary(row)})
             block.catalog_use.set_catalog(c.catalog.with_changes([demoted], ()))
         elif not c.catalog.standby.is_demoted:
             raise sql_error(

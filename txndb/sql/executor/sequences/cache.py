@@ -32,7 +32,7 @@ from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.store import BLOCK_ATTEMPTS_MAX, ROWID_KEY, require_primary, sequence_key, take_block
 from txndb.sql.executor.sequences.counter import BlockUse as BlockUse
 from txndb.sql.executor.sequences.counter import Counter as Counter
-from txndb.sql.executor.sequences.counter import as_used, turns_back
+from txndb.sql.executor.sequences.counter import as_used, proves_primary, turns_back
 from txndb.txn.api import KV, Lock, Snapshot, Txn
 from txndb.txn.gather import gather
 from txndb.txn.run import run
@@ -362,8 +362,11 @@ class SequenceCache:
         return await run(self._kv, work, attempts_max=BLOCK_ATTEMPTS_MAX, exhausted_message=exhausted_message)
 
     async def _store(self, txn: Txn, sequence: SequenceDesc, counter: Counter) -> None:
-        await require_primary(txn, f'change sequence "{sequence.name}"')
-        txn.put(sequence_key(sequence.storage_id), counter.encode())
+        key = sequence_key(sequence.storage_id)
+        (stored,) = await txn.get([key], Lock.EXCLUSIVE)  # The caller has read it, so this needs no request.
+        if stored is None or not proves_primary(stored):
+            await require_primary(txn, f'change sequence "{sequence.name}"')
+        txn.put(key, counter.encode())
         await txn.commit()
 
     async def _take_values(

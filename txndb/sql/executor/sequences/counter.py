@@ -14,6 +14,7 @@ from txndb.sql.executor.sequences import old_counter
 
 SHARES: Final = 16
 """A block takes at most 1/SHARES of the remaining values, so that other nodes still get some."""
+_DEMOTED: Final = "demoted"
 
 
 class Counter(msgspec.Struct, frozen=True):
@@ -99,3 +100,16 @@ def without_blocks(data: bytes) -> bytes:
     """Return a stored counter of any cluster version without its holders and its source, for another cluster."""
     stored = msgspec.msgpack.decode(data)
     return Counter(stored["last_value"], stored["is_called"]).encode() if isinstance(stored, dict) else data
+
+
+def proves_primary(data: bytes) -> bool:
+    """Return whether a locked counter shows that the cluster is no standby, which saves a request for the mark.
+
+    A step stores counters without holders, and a demotion flags all others until they are next written (rule J23).
+    """
+    stored = msgspec.msgpack.decode(data)
+    return isinstance(stored, dict) and bool(stored.get("holders")) and _DEMOTED not in stored
+
+
+def flagged_as_demoted(data: bytes) -> bytes:
+    return msgspec.msgpack.encode(msgspec.msgpack.decode(data) | {_DEMOTED: True})
