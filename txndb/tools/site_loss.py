@@ -54,7 +54,7 @@ class SiteLossResult(msgspec.Struct, frozen=True):
     """The results of one run, which `--json` prints."""
 
     transfers: int
-    """Those that the first site has acknowledged."""
+    """The number of transfers that the first site has acknowledged."""
     lost_transfers: int
     lost_s: float
     """The time from the one through which the promoted cluster is complete to the loss of the first site."""

@@ -275,7 +275,7 @@ class _ContinuousRun:
         return (await self._read_catalog(self._kv.snapshot().fix())).is_demoted
 
     async def _require_marker(self, archive: Archive) -> None:
-        """Leave the job to another node if this one has only a namesake of the location (rule J7)."""
+        """Leave the job to another node if this node sees a different directory at the same path (rule J7)."""
         try:
             await archive.location.read(self._details.marker)
         except SqlError as error:
