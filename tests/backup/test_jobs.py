@@ -321,6 +321,31 @@ def test_incremental_backup_fails_if_its_base_backup_is_deleted_before_completio
     assert not any(name.endswith(".manifest") for name in files(world))
 
 
+@pytest.mark.parametrize("overlaps", [False, True])
+def test_start_times_tell_whether_the_files_before_a_full_backup_can_be_deleted(overlaps):
+    """The guide's advice on deleting backups by hand relies on this."""
+    world = cluster_with_rows()
+    world.at(1, "BACKUP TABLE t INTO 'b'")
+    _, task, job_id = run_partway(world, "BACKUP TABLE t INTO 'b'")
+    world.at(1, f"PAUSE JOB {job_id}", "UPDATE t SET v = 1")
+    if overlaps:
+        world.at(1, "BACKUP TABLE t INTO LATEST IN 'b'")
+    world.at(1, f"RESUME JOB {job_id}")
+    world.finish(task)
+    world.at(1, "UPDATE t SET v = 2", "BACKUP TABLE t INTO LATEST IN 'b'", "DROP TABLE t")
+
+    _, (full_name, kind, _, _, full_time, _), *later = world.at(1, "SHOW BACKUPS IN 'b'")
+    assert kind == "full"
+    assert any(start_time < full_time for _, _, _, start_time, _, _ in later) == overlaps
+    for name in [name for name in files(world) if name < full_name]:
+        del files(world)[name]
+    if overlaps:
+        assert code(world, "RESTORE TABLE t FROM LATEST IN 'b'") == "58P01"
+    else:
+        world.at(1, "RESTORE TABLE t FROM LATEST IN 'b'")
+        assert values(world) == [(2, ROWS)]
+
+
 def test_detached_restore_fails_if_its_table_name_is_taken_meanwhile():
     world = with_chain(cluster_with_rows())
     ((job_id,),) = world.at(2, "RESTORE FROM 'b' WITH detached")
