@@ -1,10 +1,9 @@
 """The liveness and load of all members, as they report it.
 
 A node sends its report to all members when it has changed, and as a probe or an answer of the failure detector, which
-repairs a lost one. The probes, and the comparison of clocks, are all that an idle cluster sends. A node is *dead* when
-it has been silent for `node_dead_after` here and at a majority of the members' machines (G10). Silence is counted only
-while this process runs, because a suspended process hears from no node. A node that has reported a stalled disk for
-that long is dead too (A1).
+repairs a lost one. A node is *dead* when it has been silent for `node_dead_after` here and at a majority of the
+members' machines (G10). Silence is counted only while this process runs, because a suspended process hears from no
+node. A node that has reported a stalled disk for that long is dead too (A1).
 """
 
 from __future__ import annotations
