@@ -33,7 +33,8 @@ ROUND_S = 0.1
 A short query is repeated for this long, because the kernel updates a thread's processor time only periodically.
 """
 IDLE_SHARE = 0.1
-SETTLE_S_MAX = 120
+SETTLE_S_MAX = 600
+BUILDING = "SELECT 1 FROM txndb_internal.columnar_copies WHERE state = 'building'"
 POSTGRES_SETTINGS = ("max_parallel_workers_per_gather = 0", "jit = off", "work_mem = '64MB'")
 
 
@@ -68,11 +69,16 @@ class Server:
             self.connection.execute(text.format(percent=changed_percent))
 
     def settle(self) -> None:
+        """Wait for the background work. A node also looks idle during the pauses of a throttled build."""
         for _ in range(SETTLE_S_MAX):
             before_ms = processor_ms(self.pids)
             time.sleep(1)
-            if processor_ms(self.pids) - before_ms < 1000 * IDLE_SHARE:
-                break
+            if processor_ms(self.pids) - before_ms < 1000 * IDLE_SHARE and not self._is_building_copies():
+                return
+        raise SystemExit(f"The server was still busy after {SETTLE_S_MAX} s.")
+
+    def _is_building_copies(self) -> bool:
+        return not self.is_postgres and bool(self.connection.execute(BUILDING).fetchall())
 
     def measure(self, query: Query) -> tuple[float, list[list[bytes | None]]]:
         """Run one round, and return the query's mean processor time in milliseconds, and the raw result rows."""
