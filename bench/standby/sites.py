@@ -79,7 +79,9 @@ async def lose_site(
 
 
 def spread(values: list[float]) -> str:
-    return f"{median(values):.2f} ({min(values):.2f} to {max(values):.2f})" if values else "–"
+    if len(values) < 2:
+        return f"{values[0]:.2f}" if values else "–"
+    return f"{median(values):.2f} ({min(values):.2f} to {max(values):.2f})"
 
 
 def measure_loss(location: str | None, megabytes: int, rounds: int) -> list[str]:
