@@ -144,6 +144,23 @@ def test_streaming_fails_when_the_transaction_has_lost_its_locks(monkeypatch: py
     run_async(run())
 
 
+@pytest.mark.parametrize("count", [COUNT, 10 * COUNT])
+def test_streaming_confirms_the_locks_once_however_many_pages_it_reads(monkeypatch, count):
+    """A confirmation lists every page that was locked, so one for each page would make the cost quadratic."""
+
+    async def run():
+        _, session = await _session()
+        await session.execute(f"INSERT INTO t SELECT g FROM generate_series({COUNT + 1}, {count}) g")
+        await session.execute("BEGIN")
+        checks, check = [], Transaction.check
+        monkeypatch.setattr(Transaction, "check", lambda self: checks.append(self) or check(self))
+        result = await session.execute("SELECT a FROM t")
+        assert len(result.rows) + sum([len(batch) async for batch in result.rest]) == count
+        assert len(checks) == 1
+
+    run_async(run())
+
+
 def test_error_during_streaming_fails_the_transaction_block() -> None:
     async def run() -> None:
         _, session = await _session()

@@ -6,7 +6,9 @@ Otherwise the remaining rows are read while the client consumes them.
 Invariants:
 1. Nothing is sent while the first rows are buffered, so the server can still retry the query (rule K6). Later errors go
    to the client, including 40001.
-2. In a read-write transaction, all locks are confirmed after each row batch has been read (rule K4).
+2. In a read-write transaction, the query succeeds only if all locks are confirmed after its last row. Rows that were
+   sent before a 40001 may be inconsistent, like those of a cursor. A confirmation lists every page that was locked, so
+   one for each row batch would make the cost quadratic.
 3. A snapshot that the result owns is released when the result ends, or at the latest with the session.
 """
 
@@ -61,18 +63,14 @@ class StreamingResult:
             size += rows_bytes(rows)
             if size >= GATHERED_BYTES:
                 self._row_count = len(self.first)
-                await self._check_locks()
                 self._execution.keep_open()
                 return True
         return False
 
-    async def _check_locks(self) -> None:
-        if self.block.txn is not None:
-            await self.block.txn.check()
-
     async def _next_rows(self) -> Rows | None:
         rows = await anext(self._stream, None)
-        await self._check_locks()
+        if rows is None and self.block.txn is not None:
+            await self.block.txn.check()
         return rows
 
     async def __aiter__(self) -> AsyncGenerator[Rows, None]:
