@@ -78,8 +78,11 @@ def tree(path: Path) -> ast.Module:
 
 @cache
 def nodes(path: Path) -> tuple[ast.AST, ...]:
-    """Return all syntax nodes of a module. They are cached because several tests scan them."""
-    return tuple(ast.walk(tree(path)))
+    """Return the syntax nodes of a module outside its expressions. They are cached because several tests scan them."""
+    found: list[ast.AST] = [tree(path)]
+    for node in found:
+        found += (child for child in ast.iter_child_nodes(node) if not isinstance(child, ast.expr))
+    return tuple(found)
 
 
 def statement_count(node: ast.AST) -> int:
@@ -178,9 +181,9 @@ def test_tests_do_not_sleep() -> None:
     """
     sleepers = []
     for path in modules("tests"):
-        if name(path) == "tests/support/waiting.py":
+        if name(path) == "tests/support/waiting.py" or "sleep" not in path.read_text("utf-8"):
             continue
-        for node in nodes(path):
+        for node in ast.walk(tree(path)):
             if isinstance(node, ast.Call) and ast.unparse(node.func) == "time.sleep":
                 sleepers.append(f"{name(path)}:{node.lineno}")
     assert sleepers == []
