@@ -33,7 +33,7 @@ ROUND_S = 0.1
 A short query is repeated for this long, because the kernel updates a thread's processor time only periodically.
 """
 IDLE_SHARE = 0.1
-SETTLE_S_MAX = 600
+SETTLE_S_MAX = 120
 BUILDING = "SELECT 1 FROM txndb_internal.columnar_copies WHERE state = 'building'"
 POSTGRES_SETTINGS = ("max_parallel_workers_per_gather = 0", "jit = off", "work_mem = '64MB'")
 
