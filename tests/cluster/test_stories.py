@@ -6,6 +6,7 @@ Each command is a fault or a client action:
     connect a n2                open a session named a on node 2
     sql a SELECT …              run a statement in session a, and print its rows or command tag
     look a 1 SELECT …           run a statement through a portal, and fetch one row
+    stream a SELECT …           print the first rows of a large result; `rest a` prints the others and how it ends
     begin a SELECT …            start a statement; `end a` waits for its result
     restart n2                  kill -9, and start again
     heard a                     print the session's new notifications
@@ -26,6 +27,7 @@ Each command is a fault or a client action:
 from __future__ import annotations
 
 import asyncio
+import reprlib
 from pathlib import Path
 
 import pytest
@@ -33,6 +35,7 @@ import pytest
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.golden import Command, golden_paths, run_golden
 from tests.support.ranges.canaries import canaries_of
+from txndb.exceptions import RetryError
 from txndb.ranges.api import TransferLease
 from txndb.sim.clients import SimConnection
 from txndb.sim.machine.disk import FREE_BYTES
@@ -49,6 +52,7 @@ class Story:
         self._machines: dict[str, SimHost] = {f"n{host.machine}": host for host in self._world.hosts}
         self._sessions: dict[str, SimConnection] = {}
         self._begun: dict[str, asyncio.Task[QueryResult]] = {}
+        self._streams = {}
 
     def handle(self, command: Command) -> str:
         """Run one command of the script, and return its output."""
@@ -94,6 +98,31 @@ class Story:
             return await session.run_portal("", max_rows=int(rows))
 
         return _format_result(self._world.run(look()))
+
+    def _do_stream(self, name, statement):
+        def execute(session):
+            session.enable_streaming()
+            return session.execute(statement)
+
+        result = self._world.run(self._sessions[name].run(execute))
+        self._streams[name] = result.rest
+        return "\n".join(map(reprlib.repr, result.rows))
+
+    def _do_rest(self, name):
+        stream = self._streams.pop(name)
+
+        async def read(_session):
+            lines = []
+            try:
+                async for rows in stream:
+                    lines += map(reprlib.repr, rows)
+                lines.append(stream.tag)
+            except RetryError as error:
+                lines.append(f"error {error.code}: {error}")
+            await stream.close()
+            return "\n".join(lines)
+
+        return self._world.run(self._sessions[name].run(read))
 
     def _do_heard(self, name: str) -> str:
         session = self._sessions[name]._session

@@ -36,6 +36,7 @@ from txndb.sql.job_types import concurrent_index
 from txndb.sql.job_types.standby import changed_rows
 from txndb.sql.replication import epochs, slots, sorting
 from txndb.sql.session.advisory import table as advisory
+from txndb.sql.session.running import streaming
 from txndb.storage import changes, recent_changes, version_files
 from txndb.storage import extent_map as extents
 from txndb.txn.buffer import sorted_run, sorter, spilled, write_buffer
@@ -99,10 +100,12 @@ PIECES: Final = (
     Variant(rounds, "ROUND_S", 0.03),
     Variant(spilled, "MERGED_RUNS", 2),
     Variant(write_buffer, "SHORT_PAGE_KEYS", 2),
+    Variant(streaming, "GATHERED_BYTES", 0),
 )
 """Patches for odd seeds: snapshots have many chunks, are ingested as files, and resume after an interruption. Write
 buffers are read in small pages, and their scratch files are merged often. Replication streams advance in short steps.
-The tasks of distributed queries keep their output, which is pulled in small pages.
+The tasks of distributed queries keep their output, which is pulled in small pages. A query's result is streamed from
+its second row batch on.
 """
 ONE_IN: Final = 3
 """One in this many seeds runs with the lowered limits in `SMALL`."""

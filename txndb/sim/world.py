@@ -67,6 +67,7 @@ from txndb.sim.safety import RaftWatch
 from txndb.sim.schedule import FaultClock, Schedule
 from txndb.sim.seeds import derive
 from txndb.sim.smallscale import scaled
+from txndb.sim.streamed_results import counting_streamed_results
 from txndb.sim.trace import Trace
 from txndb.sim.traffic import Traffic
 from txndb.sim.versions import version_ahead
@@ -255,6 +256,7 @@ class World:
             with (
                 without(self.options.canaries),
                 scaled(self.options.seed, self.options.stresses),
+                counting_streamed_results(self.trace.counts),
                 charging(self._many_ranges.costs) if self._many_ranges else nullcontext(),
                 self._versions.recording() if self.options.has_homes else nullcontext(),
                 reporting_logged_errors(self.hosts, self.loop.problems.append),

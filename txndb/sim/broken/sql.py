@@ -38,6 +38,7 @@ from txndb.sql.session.blocks.catalog_use import CatalogUse
 from txndb.sql.session.blocks.schema_locks import SchemaLocks
 from txndb.sql.session.blocks.snapshot_isolation import HiddenIndexes
 from txndb.sql.session.planning.source import Source
+from txndb.sql.session.running.streaming import StreamingResult
 from txndb.sql.session.session import Session
 from txndb.sql.session.shortcuts.pending import Pending
 from txndb.txn.api import Lock, ReadView, Txn, existence_key_of, scan_each
@@ -169,6 +170,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "I1-catalog": [Variant(HiddenIndexes, "follow", lambda self, catalog: None)],
     "S3": [Variant(SharedSnapshot, "adapt", lambda self, catalog: catalog)],
     "S3-facts": [Variant(NewerFacts, "withheld_from", lambda self, table: table)],
+    "K4-stream": [Variant(StreamingResult, "_next_rows", lambda self: anext(self._stream, None))],
     "K6": [Variant(Session, "dispatch", _run_in_any_attempt)],
     "K2-skip": [Variant(BoundsCode, "_first_elements", _skipping_unlocked)],
     "K11": [Variant(LockAndRecheck, "_choose", _restarting_alone)],

@@ -154,6 +154,11 @@ CANARIES: Final = (
         script="locks/K3_wound_wait",
     ),
     Canary(
+        "K4-stream",
+        "a streamed query succeeds without confirming its locks",
+        script="stories/K4_streamed_result",
+    ),
+    Canary(
         "K6",
         "a statement inside a transaction block is retried in a new attempt",
         scene=CONTENDED,

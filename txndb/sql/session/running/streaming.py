@@ -6,9 +6,9 @@ Otherwise the remaining rows are read while the client consumes them.
 Invariants:
 1. Nothing is sent while the first rows are buffered, so the server can still retry the query (rule K6). Later errors go
    to the client, including 40001.
-2. In a read-write transaction, the query succeeds only if all locks are confirmed after its last row. Rows that were
-   sent before a 40001 may be inconsistent, like those of a cursor. A confirmation lists every page that was locked, so
-   one for each row batch would make the cost quadratic.
+2. In a read-write transaction, the query succeeds only if all locks are confirmed after its last row (rule K4). Rows
+   that were sent before a 40001 may be inconsistent, like those of a cursor. A confirmation lists every page that was
+   locked, so one for each row batch would make the cost quadratic.
 3. A snapshot that the result owns is released when the result ends, or at the latest with the session.
 """
 
