@@ -8,7 +8,7 @@ from random import Random
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.exceptions import DiskFullError
 from txndb.sim.application.conditions import Condition, Conditions
-from txndb.sim.canaries.scenes import AT_REST, JOBS, OVERLOADED, Scene
+from txndb.sim.canaries.scenes import AT_REST, HOMES, JOBS, OVERLOADED, Scene
 from txndb.sim.machine.process import SHORT_VERSIONS_US, node_parts
 from txndb.sim.operators.jobs import JobActor
 from txndb.sim.options import draw_options
@@ -119,3 +119,11 @@ def test_application_on_slow_disks_has_a_lease_that_outlasts_their_syncs():
     options = draw_options(17378, faults="all", seconds=10.0, sql=True)
     assert options.workload == "application" and options.io.slow
     assert options.catalog_lease_us // 4 > 2 * 200 * options.io.latency_mean_us
+
+
+def test_final_check_reads_whole_pages_from_other_regions():
+    """With seed 83087, which has no home regions, INSPECT took 43 s in pages of two rows."""
+    options = AT_REST.but(network=HOMES.changes["network"], page_rows=2).options(1)
+    world = World(options, node_parts())
+    assert world.run().violation == ""
+    assert world.hosts[0].shared.paging.rows == 0

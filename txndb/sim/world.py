@@ -630,7 +630,8 @@ class World:
 
     async def _check_schema(self) -> list[str]:
         client = self._client(10_001)
-        if self.options.has_homes:  # A round trip between regions for every few rows would look like a hang.
+        # A round trip between regions for every few rows would look like a hang.
+        if self.options.network.regions_us:
             self.hosts[0].shared.paging.rows = 0
         try:
             problems = await self.operator.check(client)
