@@ -18,6 +18,7 @@ Each command is a fault or a client action:
     raise 1.5                   raise the clock error bound to 1.5 seconds on all nodes
     fill n2, clear n2           fill the node's disk, or free it again
     lead n2                     transfer all leases to the node
+    hold n2, release n2         keep the catalog leases that the node acquires from coming into use, or let them
     unsynced n2                 make the next sync of the node's storage engine fail
     join n4 n1 n2               n4, an empty machine, asks these nodes in turn to let it join
     wait 8                      advance time by 8 seconds (a catalog lease lasts 4)
@@ -53,6 +54,7 @@ class Story:
         self._sessions: dict[str, SimConnection] = {}
         self._begun: dict[str, asyncio.Task[QueryResult]] = {}
         self._streams = {}
+        self._gates = {}
 
     def handle(self, command: Command) -> str:
         """Run one command of the script, and return its output."""
@@ -78,7 +80,14 @@ class Story:
         return "done" if self._begun[name].done() else "waits"
 
     def _do_end(self, name: str) -> str:
-        return _format_result(self._world.finish(self._begun.pop(name)))
+        result = self._world.finish(self._begun.pop(name))
+        if result.copy is None:
+            return _format_result(result)
+
+        async def read(_session):
+            return b"".join([line async for lines in result.copy for line in lines]).decode()
+
+        return self._world.run(self._sessions[name].run(read))
 
     def _do_restart(self, node: str) -> None:
         self._world.restart(self._machines[node].machine)
@@ -167,6 +176,20 @@ class Story:
             self._world.finish(host.incarnation.spawn(hand_over(self._world.node(host.machine).store)))
         self._world.wait(0.1)
         assert list(self._world.node(successor).store.leaders())
+
+    def _do_hold(self, node):
+        installer = self._world.node(self._machines[node].machine).sql.leases._installer
+        install = installer.install
+        gate = self._gates[node] = asyncio.Event()
+
+        async def held(*arguments):
+            await gate.wait()
+            await install(*arguments)
+
+        installer.install = held
+
+    def _do_release(self, node):
+        self._gates.pop(node).set()
 
     def _do_unsynced(self, node: str) -> None:
         self._machines[node].store.fail_next_sync = True

@@ -121,11 +121,12 @@ class NodeLeases:
             raise reasons.retry_error(reasons.SCHEMA_CHANGED)
         return lease
 
-    async def catch_up(self, age: Age | None) -> None:
-        """Wait until the node has a lease on the newest version, even if only private DDL has made that (D12)."""
+    async def catch_up(self, age: Age | None) -> int:
+        """Wait for a lease on the newest version, even if only private DDL has made it (D12). Return that version."""
         version = await read_version(self._node.snapshot())
         while self._table.current is None or self._table.current.catalog.version < version:
             await self._acquirer.wait(self._priority(age))
+        return version
 
     def _priority(self, age: Age | None) -> Age | None:
         """Return the age with which a transaction waits for a lease (D6).

@@ -86,6 +86,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "D9": [Variant(LeaseTable, "_carry_over", _carry_all_over)],
     "N9": [Variant(reference_tables, "with_next_versions", lambda base, own, written_ids: [])],
     "D10": [Variant(CatalogUse, "may_read_catalog", lambda self: True)],
+    "D10-late": [Variant(CatalogUse, "_renew_past_committed_ddl", CatalogUse.renew)],
     "Y5": [Variant(Users, "without_wounds", lambda self: [])],
     "Y6": [Variant(DdlAttempt, "_locks_for", lambda self, catalog, changed, read: {})],
     "Y7": [Variant(StatementLookups, "kept_keys", lambda self: set().union(*self.of_ddl))],

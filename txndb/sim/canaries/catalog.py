@@ -632,6 +632,11 @@ CANARIES: Final = (
         script="stories/D10_catalog_query",
     ),
     Canary(
+        "D10-late",
+        "a command takes a lease for the newest although it was acquired before the last DDL",
+        script="stories/D10_late_lease",
+    ),
+    Canary(
         "Y1",
         "gateways report no locks to a new leader",
         scene=migrating("").but(

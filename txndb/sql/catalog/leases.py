@@ -227,13 +227,16 @@ class CatalogLeases(Protocol):
         """Return the catalog as of a historical view (rule S2). This lease has no time limit and needs no release."""
 
     async def renew(self, lease: CatalogLease) -> CatalogLease:
-        """Return a lease on the newest catalog version, which may be `lease` itself.
+        """Return the node's next lease, which may be `lease` itself. DDL may have outdated that one too.
 
         Raise `RetryError` if a catalog object that the transaction has used is different in that version (rule D9).
         """
 
-    async def catch_up(self, age: Age | None) -> None:
-        """Wait until the node has a lease on the newest version, even if only private DDL has made that (rule D12)."""
+    async def catch_up(self, age: Age | None) -> int:
+        """Wait until the node has a lease on the newest version, even if only private DDL has made that (rule D12).
+
+        Return a version that later leases have at least.
+        """
 
     def release(self, lease: CatalogLease, used_ts: Timestamp) -> None:
         """Release a lease when its transaction ends.
@@ -315,8 +318,9 @@ class DirectLeases:
         """Return the same lease, because the catalog version cannot change while a transaction uses it."""
         return lease
 
-    async def catch_up(self, age: Age | None) -> None:
-        """Do nothing, because every transaction reads the newest version."""
+    async def catch_up(self, age: Age | None) -> int:
+        """Return 0 at once, because every transaction reads the newest version."""
+        return 0
 
     def release(self, lease: CatalogLease, used_ts: Timestamp) -> None:
         """Do nothing, because the lock on the version row ends with the transaction."""

@@ -286,16 +286,32 @@ class CatalogUse:
         catalog = await self.current_catalog()
         lease = self.lease
         if lease is not None and (not lease.is_newest() or (lease.no_wound and lease.has_run_out())):
-            await self.renew()
+            await self._renew_past_committed_ddl()
             catalog = await self.current_catalog()
         if self.follows_privileges and not self._has_present_privileges(NO_KEYS):
             await self.wait_for_obstacle()
             catalog = await self.current_catalog()
         return catalog.tracking(None)
 
-    async def catch_up(self) -> None:
-        """Make the next statement see the temporary objects of all sessions as they are now, as DDL must (rule D12)."""
-        await self._wait_for_lease(
+    async def _renew_past_committed_ddl(self) -> None:
+        """Switch to a version that has all DDL which has committed by now (rule D10).
+
+        A renewal may have been under way since before that DDL. Renewing until the lease is the newest would never end
+        while DDL follows DDL, so the present version is the goal.
+        """
+        await self.renew()
+        assert self.lease is not None
+        if not self.lease.is_newest():
+            version = await self.catch_up()
+            if self.lease.catalog.version < version:
+                await self.renew()
+
+    async def catch_up(self) -> int:
+        """Make the next statement see the temporary objects of all sessions as they are now, as DDL must (rule D12).
+
+        Return the catalog version that it will at least see.
+        """
+        return await self._wait_for_lease(
             self._services.leases.catch_up(self.txn.age if self.txn is not None else None)
         )
 
