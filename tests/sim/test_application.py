@@ -92,3 +92,17 @@ def test_wound_is_excused_only_at_a_migrations_delayed_commit(is_migration, seco
     error = f"40001: {reasons.retry_error(reasons.OLDER_TRANSACTION)}"
     record = Record("check", 1, is_migration, [Step("COMMIT", (), 100.0, 100.0 + seconds)], error)
     assert (check([record], conditions_at(100.0, *seen)) == []) == is_excused
+
+
+@pytest.mark.parametrize(
+    ("seconds", "seen", "is_excused"), [(1, [FAULT], True), (0.1, [FAULT], False), (1, [], False)]
+)
+def test_temporary_table_is_ddl_whose_delayed_commit_may_be_wounded(seconds, seen, is_excused):
+    """With seed 83019, such a commit kept the catalog's version locked for half a second."""
+    error = f"40001: {reasons.retry_error(reasons.OLDER_TRANSACTION)}"
+    steps = [
+        Step("CREATE TEMPORARY TABLE t (k int)", (), 99.9, 100.0),
+        Step("COMMIT", (), 100.0, 100.0 + seconds),
+    ]
+    record = Record("stage", 1, steps=steps, error=error)
+    assert (check([record], conditions_at(100.0, *seen)) == []) == is_excused

@@ -71,12 +71,11 @@ def cluster_was_unavailable(record: Record, conditions: Conditions) -> bool:
     return has_cause and _met(record, conditions, Condition.FAULT)
 
 
-def migration_held_up_a_lease(record: Record, conditions: Conditions) -> bool:
-    """A fault has delayed a migration's commit, until an older transaction's lease acquisition wounded it (rule D6)."""
+def ddl_held_up_a_lease(record: Record, conditions: Conditions) -> bool:
+    """A fault has delayed the commit of DDL, until an older transaction's lease acquisition wounded it (rule D6)."""
     last = record.steps[-1]
-    is_slow_commit = (
-        record.is_migration and last.sql == "COMMIT" and last.ended_s - last.began_s >= GRACE_US / 1e6
-    )
+    has_ddl = record.is_migration or any(step.sql.startswith("CREATE TEMPORARY") for step in record.steps)
+    is_slow_commit = has_ddl and last.sql == "COMMIT" and last.ended_s - last.began_s >= GRACE_US / 1e6
     return (
         is_slow_commit and _aborted(record, RetryCause.WOUNDED) and _met(record, conditions, Condition.FAULT)
     )
@@ -87,7 +86,7 @@ EXCUSES: Final[tuple[Callable[[Record, Conditions], bool], ...]] = (
     gateway_ended,
     gateway_was_silent,
     cluster_was_unavailable,
-    migration_held_up_a_lease,
+    ddl_held_up_a_lease,
 )
 
 
