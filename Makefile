@@ -24,22 +24,21 @@ SOAK_ARGS ?=
 CANARY_ARGS ?=
 FUZZ_ARGS ?=
 LEDGER_ARGS ?=
-# These arguments of pytest select the tests that `make durations` measures.
-TESTS ?= -m unrecorded
-# A third worker uses the time in which the tests of real processes leave two cores idle.
-WORKERS ?= 3
-PYTEST_ARGS ?= -n $(WORKERS) --dist worksteal
+# These paths narrow `make test-slow` and `make frozen`, and this number chooses a share for `make test-long`.
+TESTS ?=
+SHARE ?=
+RECORDS ?= changed
+# A third worker pays off on two cores only for tests that mostly wait for real processes.
+WORKERS ?= 2
+PYTEST_ARGS ?= -n $(WORKERS) --dist worksteal --durations=10
 # With STRICT_SKIPS=1, as in the gate, an unexpected skip fails the run.
 PYTEST := $(BIN)/python -m pytest $(if $(STRICT_SKIPS),--strict-skips)
-SLOW := slow
-LIVE := live_postgres or old_releases
-RECORDS := check
 # Collecting the whole suite takes each worker ten seconds, so a target with few tests names their files.
 files_marked = $(shell grep -rlE --include='test_*.py' 'mark\.$(1)\b' tests | sort)
 # The suite starts many processes: without bytecode each spends a second of processor time on compiling what it imports.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo docs test test-slow test-aged test-alone test-all test-live release-check durations records sqlalchemy-2.0 duckdb-1.5.6 duckdb-2.0.1 lowest-versions check lint golden sim soak canaries fuzz busy bench ledger clean venv
+.PHONY: demo docs test test-slow test-long test-aged test-alone test-all test-records release-check records frozen sqlalchemy-2.0 duckdb-1.5.6 duckdb-2.0.1 lowest-versions check lint golden sim soak canaries fuzz busy bench ledger clean venv
 venv: $(STAMP)
 
 $(BIN)/pip:
@@ -61,43 +60,41 @@ docs: $(STAMP)
 	$(BIN)/mkdocs build --strict
 
 test: $(STAMP)
-	$(PYTEST) -m 'not (slow or $(LIVE))' $(PYTEST_ARGS)
+	$(PYTEST) --tier quick $(PYTEST_ARGS)
 
 test-slow: $(STAMP)
-	$(PYTEST) -m '$(SLOW) and not (alone or $(LIVE))' $(PYTEST_ARGS)
-	$(MAKE) test-alone
-
-# `--aged` does not reach the nodes that run in processes of their own.
-test-aged: $(STAMP)
-	$(PYTEST) --aged tests/sql -m 'not (slow or process or $(LIVE))' $(PYTEST_ARGS)
+	$(PYTEST) --tier slow -m 'not alone' $(PYTEST_ARGS) $(TESTS)
 
 # These tests load the machine, so no other worker runs beside them.
 test-alone: $(STAMP)
 	$(PYTEST) -m alone $(PYTEST_ARGS) -n 0 $(call files_marked,alone)
 
-test-all: test
-	$(MAKE) test-slow
+test-long: $(STAMP)
+	$(PYTEST) --tier long $(if $(SHARE),--share $(SHARE)) $(PYTEST_ARGS) $(call files_marked,long)
 
-test-live: $(STAMP)
-	$(PYTEST) -m '$(LIVE) or recorded' --postgres=$(RECORDS) $(PYTEST_ARGS)
+test-all: test test-slow test-alone
+
+# `--aged` does not reach the nodes that run in processes of their own.
+test-aged: $(STAMP)
+	$(PYTEST) --aged tests/sql --tier quick -m 'not process' $(PYTEST_ARGS)
+
+test-records: $(STAMP)
+	$(PYTEST) -q -m 'recorded and not live_postgres' --postgres=$(RECORDS)
 
 # This runs what `.ci/run` leaves out.
-release-check: $(STAMP)
-	$(PYTEST) -m 'breadth and not fuzz' $(PYTEST_ARGS)
-	$(PYTEST) -m 'recorded and not live_postgres' --postgres=check $(PYTEST_ARGS)
+release-check: test-long
+	$(MAKE) test-records RECORDS=check
 	$(MAKE) fuzz EXAMPLES=30 FUZZ_ARGS="--hypothesis-seed=1 -n 2 --dist worksteal"
 	$(MAKE) sim SIM_ARGS="--seeds 31-100 --seconds 4 --jobs 2"
-
-# The exit status 5 means that there was no test to measure.
-durations: $(STAMP)
-	$(PYTEST) -q -p no:randomly --record-durations $(TESTS) || [ $$? = 5 ]
-	$(PYTEST) --collect-only -qq --fit-budgets >/dev/null
 
 # Records that the run has not rewritten belong to no test any more.
 records: $(STAMP)
 	touch $(VENV)/.recording
 	$(PYTEST) -q -p no:randomly -m recorded --postgres=record
 	find tests/recorded -type f ! -newer $(VENV)/.recording -delete
+
+frozen: $(STAMP)
+	$(PYTEST) -q --freeze $(TESTS)
 
 check: lint
 	$(PYTEST) -q -p no:randomly tests/tidy

@@ -16,12 +16,10 @@ from tests.support import golden
 pytest_plugins = [
     "tests.support.skips",  # pytest must load a plugin before another one imports it.
     "tests.support.client.fixtures",
-    "tests.support.durations",
     "tests.support.frozen",
     "tests.support.postgres.plugin",
     "tests.support.server.forking",
     "tests.support.sql.aging",
-    "tests.support.sql.colocating",
     "tests.support.tiers",
 ]
 

@@ -48,6 +48,7 @@ def test_version_agrees_with_the_cluster_version():
     assert str(Version(RELEASE)) == RELEASE, "the package's metadata would spell it differently"
 
 
+@pytest.mark.slow
 def test_version_option_prints_the_version_and_the_known_commit():
     result = CliRunner().invoke(main, ["--version"])
     known = build.commit()

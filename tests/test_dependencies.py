@@ -24,6 +24,7 @@ def test_function_works_through_its_library(expression, expected):
         assert connection.execute(f"SELECT {expression}").fetchone() == (expected,)
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_node_serves_http_makes_backups_and_keeps_columnar_copies(tmp_path):
     with LocalCluster(tmp_path / "cluster", 1) as cluster:

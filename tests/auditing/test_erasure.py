@@ -7,6 +7,8 @@ from tests.support.regions import store_regions_through
 from txndb.encoding.keys import KEY_MAX
 from txndb.testing.world import SimulatedCluster
 
+pytestmark = pytest.mark.slow
+
 MARK = "qZ7-marked-Xw2"
 PURGE = "VACUUM (PURGE_HISTORY) people"
 COLUMNS = "id int PRIMARY KEY, email text UNIQUE, notes text"
@@ -153,6 +155,7 @@ def test_boundaries_at_erased_keys_are_removed_or_named(cluster, monkeypatch):
     assert site.places() == set()
 
 
+@pytest.mark.quick
 def test_only_a_superuser_may_purge_and_only_whole_tables(cluster):
     site = Site(cluster)
     site.root.execute("CREATE USER ann; ALTER TABLE people OWNER TO ann")

@@ -10,6 +10,8 @@ import pytest
 import txndb
 from txndb.testing.world import SimulatedCluster
 
+pytestmark = pytest.mark.slow
+
 ACCOUNTS = 12
 TOTAL = 100 * ACCOUNTS
 MOVE = (

@@ -8,6 +8,8 @@ import txndb
 from tests.support.regions import store_regions_through
 from txndb.testing.world import SimulatedCluster
 
+pytestmark = pytest.mark.slow
+
 COLUMNS = "id int PRIMARY KEY, name text, tags int[]"
 TABLES = {
     "plain": f"CREATE TABLE t ({COLUMNS}); ALTER TABLE t SPLIT AT VALUES (3)",
@@ -82,6 +84,7 @@ def test_replaying_the_changes_gives_the_table_of_each_time(cluster, kind):
     ]
 
 
+@pytest.mark.quick
 def test_it_needs_the_privileges_of_a_historical_read(cluster):
     root = cluster.connect(1, autocommit=True)
     root.execute(f"CREATE TABLE t ({COLUMNS}) WITH (audit = read); CREATE USER ann; GRANT SELECT ON t TO ann")

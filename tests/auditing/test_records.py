@@ -10,6 +10,8 @@ import txndb
 from txndb.server.environment import LAST_LINES, stderr_event
 from txndb.testing.world import SimulatedCluster
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = """
 CREATE TABLE teams (id int PRIMARY KEY);
 CREATE TABLE people (id int PRIMARY KEY, email text, team int REFERENCES teams ON DELETE CASCADE)
@@ -91,7 +93,6 @@ USES = [
 ]
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("is_in_block", [False, True])
 @pytest.mark.parametrize("batches", ["on", "off"])
 def test_each_execution_gets_one_record_on_every_route(office, is_in_block, batches):
@@ -243,6 +244,7 @@ def test_failures_and_refusals_are_recorded_once(office):
     assert office.summary() == [("refused", refused, None)]
 
 
+@pytest.mark.quick
 def test_the_console_does_not_get_the_records(capsys):
     for message in ("a line", 'audit: {"parameters":["secret"]}'):
         stderr_event(message)

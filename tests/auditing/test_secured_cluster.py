@@ -13,6 +13,8 @@ from tests.support.waiting import wait_until
 from txndb.tools.keyring import Keyring
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 
+pytestmark = pytest.mark.slow
+
 MARK = "qZ7vK0marked3Xw2Lp9"
 FORGED = '"}\n2027-01-01T00:00:00.000Z audit: {"user":"forged"}\u2028\x1b[2K'
 

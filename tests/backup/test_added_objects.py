@@ -8,6 +8,8 @@ from tests.support.backup.databases import other as other
 from tests.support.sql import harness
 from tests.support.sql.harness import Database, run_async
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("target", ["", "TABLE t"])
 @pytest.mark.parametrize("schema", ["public", "pg_catalog"])
@@ -35,6 +37,7 @@ def test_users_type_named_point_needs_its_schema_but_one_named_cube_does_not(one
     assert rows(one, query) == [(2, "a", 600, "public.point")]
 
 
+@pytest.mark.quick
 def test_only_a_superuser_restores_a_search_object_into_pg_catalog(one):
     one.execute(
         "CREATE TEXT SEARCH CONFIGURATION pg_catalog.c (COPY = simple); CREATE TABLE t (l regconfig DEFAULT 'c');"

@@ -9,6 +9,8 @@ from tests.support.backup.databases import one as one
 from tests.support.backup.databases import other as other
 from txndb.shell.cli import main
 
+pytestmark = pytest.mark.slow
+
 
 def test_table_can_be_restored_as_of_any_time_that_the_backups_cover(one, other, tmp_path):
     one.execute(
@@ -141,6 +143,7 @@ def test_damaged_or_missing_backup_file_fails_verification_and_restore(one, othe
     assert [row[1] for row in rows(other, verify)] == ["full", "incremental"]
 
 
+@pytest.mark.quick
 def test_invalid_backup_and_restore_statements_fail_with_the_right_sqlstate(one, tmp_path):
     (tmp_path / "file").touch()
     one.execute(f"BACKUP INTO '{tmp_path}/b'")
@@ -232,6 +235,7 @@ def test_broken_backup_chain_gives_warnings_and_errors_with_hints(one, other, tm
         assert hint in caught.value.hint
 
 
+@pytest.mark.quick
 def test_leftover_directory_of_a_failed_backup_causes_only_a_notice(one, tmp_path):
     one.execute(f"BACKUP INTO '{tmp_path}'")
     leftover = tmp_path / "20990101T000000.000000Z-00000000"
@@ -379,6 +383,7 @@ def test_reference_table_is_restored_as_one(one, other, tmp_path):
     assert rows(other, "TABLE t") == [(2,)]
 
 
+@pytest.mark.quick
 def test_notice_names_the_cluster_of_a_backup_only_on_another_cluster(one, other, tmp_path):
     one.execute(f"BACKUP INTO '{tmp_path}'")
     for connection in (one, other):

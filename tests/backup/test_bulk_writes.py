@@ -8,7 +8,7 @@ import pytest
 from txndb.sql.ddl.index_data.backfill import BUFFERED_ROWS_MAX
 from txndb.tools.localcluster import LocalCluster
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 ROWS = BUFFERED_ROWS_MAX + 500
 CHANGES = "SELECT data FROM pg_logical_slot_get_changes('s', NULL, NULL) WHERE data LIKE 'table%'"
 

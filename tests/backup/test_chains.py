@@ -15,6 +15,8 @@ from txndb.sql.backup.archive import MANIFEST
 from txndb.sql.backup.chains import SAMPLED_LINKS
 from txndb.sql.jobs import schedules
 
+pytestmark = pytest.mark.slow
+
 INCREMENT = "BACKUP INTO LATEST IN 'b'"
 RESTORE_AND_COUNT = ("RESTORE TABLE t FROM LATEST IN 'b'", "SELECT count(*) FROM t")
 KINDS = """SELECT description LIKE '%LATEST%' FROM txndb_internal.jobs
@@ -63,6 +65,7 @@ def test_backup_after_a_forced_recovery_is_a_full_one(monkeypatch):
     assert world.sql("TABLE transfers") == [(2, "a")]
 
 
+@pytest.mark.quick
 def test_backup_that_a_forced_recovery_interrupts_fails():
     world = PlaceWorld()
     ((job_id,),) = world.sql("BACKUP INTO 'b' WITH detached")

@@ -5,6 +5,8 @@ import pytest
 from tests.support.backup.databases import code, now, rows
 from tests.support.backup.databases import one as one
 
+pytestmark = pytest.mark.slow
+
 LOG = """
     CREATE SCHEMA other; CREATE TABLE log (year int PRIMARY KEY, note text) PARTITION BY LIST (year);
     CREATE INDEX ON log (note); CREATE TABLE log_now PARTITION OF log FOR VALUES IN (2026);
@@ -53,6 +55,7 @@ def test_a_table_that_would_lack_a_partition_is_not_restored(one, change, expect
     assert rows(one, "SELECT count(*) FROM saved") == [(2,)]
 
 
+@pytest.mark.quick
 def test_a_refill_warns_of_a_dropped_column(one):
     one.execute("CREATE TABLE t AS SELECT 1 AS a, 2 AS b")
     then = now(one)
@@ -75,7 +78,6 @@ def lose_members(conn, definition, restore_from=None, loss="DROP TABLE member"):
     return f"RESTORE TABLE member {source}"
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("source", ["history", "backup"])
 @pytest.mark.parametrize(
     "layout", ["", "TABLESPACE g", "PARTITION BY LIST (id); CREATE TABLE rest PARTITION OF member DEFAULT"]
@@ -93,7 +95,6 @@ def test_indexes_and_generated_columns_follow_a_replaced_function(one, tmp_path,
     assert rows(one, "INSPECT DATABASE") == []
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize(
     ("definition", "expected"),
     [

@@ -29,6 +29,8 @@ from txndb.sql.backup.retention import delete_expired
 from txndb.sql.catalog.activity import CopyProgress
 from txndb.tools.localcluster import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 # ruff: noqa: F811
 
 WITH_IDENTITY = CloudAccess(uses_identity=True)
@@ -143,6 +145,7 @@ def test_static_credentials_take_precedence_over_an_identity_even_when_refused(c
     assert cloud.token_requests == []
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("scheme", "variables"),
     [
@@ -228,6 +231,7 @@ def test_the_checksum_header_can_be_turned_off(cloud, monkeypatch):
     assert refusal_of(open_location, "s3://bucket").code == "22023"
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("variable", ["AWS_CA_BUNDLE", "SSL_CERT_FILE"])
 def test_a_private_certificate_authority_is_trusted_only_once_it_is_named(
     cloud, monkeypatch, tmp_path, variable
@@ -315,6 +319,7 @@ def test_emptied_directories_are_no_backups_and_are_removed_by_retention(cloud, 
     assert sorted(removed) == [backup.name for backup in (*emptied, expired)]
 
 
+@pytest.mark.quick
 def test_addresses_have_one_canonical_form_and_no_options(cloud, monkeypatch):
     set_variables(monkeypatch, STATIC["azure"] | STATIC["gs"])
     for scheme in ("azure", "az", "azure-blob", "azure-storage"):

@@ -2,6 +2,8 @@
 
 import zlib
 
+import pytest
+
 from tests.support.backup.databases import code, now, rows
 from tests.support.backup.databases import one as one
 from tests.support.backup.databases import other as other
@@ -17,6 +19,7 @@ def configuration(conn):
     return [rows(conn, sql) for sql in (SCHEDULES, ZONES, "SHOW CLUSTER SETTINGS")]
 
 
+@pytest.mark.slow
 def test_the_option_applies_the_configuration_as_of_the_restored_time(one, other, tmp_path):
     one.execute(f"BACKUP INTO '{tmp_path}/b'")
     for sql in (
@@ -45,6 +48,7 @@ def test_the_option_applies_the_configuration_as_of_the_restored_time(one, other
     assert rows(one, ZONES) == expected[1]
 
 
+@pytest.mark.slow
 def test_a_backup_holds_no_key_of_a_schedule(one, other, tmp_path):
     for label, key in (("same", KEY), ("different", f"encryption_key = '{'7' * 64}'")):
         one.execute(

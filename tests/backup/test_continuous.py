@@ -40,7 +40,7 @@ from txndb.sql.catalog.store import sequence_key, write_changes
 from txndb.storage.history import Period
 from txndb.txn.run import run
 
-pytestmark = pytest.mark.usefixtures("short_periods")
+pytestmark = [pytest.mark.usefixtures("short_periods"), pytest.mark.slow]
 RESTORE = ("PAUSE SCHEDULE c", "DROP TABLE t", "RESTORE TABLE t FROM LATEST IN 'b'", "TABLE t")
 JOB = "SELECT job_id, status, coordinator_id FROM txndb_internal.jobs WHERE job_type = 'CONTINUOUS BACKUP'"
 
@@ -109,6 +109,7 @@ def test_idle_increment_is_one_object_and_one_transaction_and_reads_no_table(mon
     assert world.at(1, "SELECT nextval('t0_k_seq')") == [(2,)]
 
 
+@pytest.mark.quick
 def test_rows_of_an_unknown_index_cost_an_increment_at_most_one_page(monkeypatch):
     world = running()
     session = world.connect(1)
@@ -259,6 +260,7 @@ def test_increment_that_a_new_history_overtakes_is_not_written_under_the_old_nam
         follow(world, last)
 
 
+@pytest.mark.quick
 def test_demoted_cluster_marks_one_increment_as_the_last_and_stays_healthy():
     world = running()
     (full,) = fulls(world)
@@ -370,6 +372,7 @@ def test_store_that_refuses_deletions_is_reported_and_still_gets_a_short_chain(m
     assert len(follow(world, fulls(world)[0])) < 8
 
 
+@pytest.mark.quick
 def test_unsupported_uses_of_a_continuous_schedule_are_refused():
     world = running()
     for statement, sqlstate in [

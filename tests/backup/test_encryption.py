@@ -14,6 +14,7 @@ from txndb.sql.session.shared.redaction import fingerprint, for_log
 KEY, WRONG_KEY = (f"encryption_key = '{digits * 32}'" for digits in ("0f", "1f"))
 
 
+@pytest.mark.slow
 def test_encrypted_backups_require_their_key_for_every_statement(one, other, tmp_path):  # noqa: F811
     one.execute("CREATE TABLE accounts AS SELECT 'needle' AS v")
     one.execute(f"BACKUP TABLE accounts INTO '{tmp_path}' WITH {KEY}")
@@ -66,6 +67,7 @@ def test_invalid_encryption_options_are_refused_without_appearing_in_the_error(o
         assert caught.value.sqlstate == expected and "sesame" not in caught.value.message
 
 
+@pytest.mark.slow
 def test_the_command_line_reads_a_passphrase_from_a_file(tmp_path):
 
     def run(*args, secret="it's open\n"):

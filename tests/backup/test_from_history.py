@@ -5,6 +5,8 @@ import pytest
 from tests.support.backup.databases import code, now, rows
 from tests.support.backup.databases import one as one
 
+pytestmark = pytest.mark.slow
+
 DROPPED = "SELECT action, table_name FROM txndb_internal.dropped_objects ORDER BY dropped_at, 2"
 SHELVES = (
     "CREATE TABLE shelf (id int PRIMARY KEY); CREATE TABLE book (shelf int REFERENCES shelf ON DELETE CASCADE);"
@@ -197,6 +199,7 @@ def test_backups_of_the_past_form_a_chain_in_the_order_of_their_times(one, tmp_p
         assert rows(one, f"TABLE t{k}") == [(k,)]
 
 
+@pytest.mark.quick
 def test_an_owner_refills_with_rows_that_policies_hide_or_unvalidated_constraints_refuse(one):
     one.execute(
         "CREATE ROLE r; CREATE DOMAIN d AS int; CREATE TABLE t (k d PRIMARY KEY, n int, p int REFERENCES t);"
@@ -216,6 +219,7 @@ def test_an_owner_refills_with_rows_that_policies_hide_or_unvalidated_constraint
     ]
 
 
+@pytest.mark.quick
 def test_a_table_comes_back_after_its_enum_has_gained_a_label(one):
     one.execute("CREATE TYPE mood AS ENUM ('sad'); CREATE TABLE t AS SELECT 'sad'::mood AS m")
     one.execute("DROP TABLE t; ALTER TYPE mood ADD VALUE 'glad' BEFORE 'sad'")
@@ -223,6 +227,7 @@ def test_a_table_comes_back_after_its_enum_has_gained_a_label(one):
     assert rows(one, "SELECT m::text FROM t WHERE m > 'glad'") == [("sad",)]
 
 
+@pytest.mark.quick
 def test_refill_does_not_round_old_values_to_a_narrower_type(one):
     one.execute("CREATE TABLE t AS SELECT 1.25::numeric(5, 2) AS amount")
     then = now(one)

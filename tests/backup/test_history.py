@@ -6,6 +6,7 @@
 from random import Random
 
 import msgspec
+import pytest
 
 from tests.support.storage.versioned import migrated
 from txndb.sql.catalog import descriptors
@@ -15,6 +16,7 @@ from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
 
 
+@pytest.mark.slow
 def test_mvcc_history_pages_of_any_size_return_each_version_exactly_once():
     rng = Random(1)
     for _ in range(200):

@@ -7,6 +7,8 @@ from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
 from txndb.exceptions import TxndbError
 from txndb.sql.jobs import schedules
 
+pytestmark = pytest.mark.slow
+
 TABLE = "CREATE TABLE t (k int PRIMARY KEY)", "INSERT INTO t VALUES (1), (2), (3), (4)"
 
 
@@ -43,6 +45,7 @@ def test_history_that_is_collected_before_or_during_a_statement_fails_it():
     assert world.at(1, "TABLE t") == world.at(1, "TABLE txndb_internal.dropped_objects") == []
 
 
+@pytest.mark.quick
 def test_a_transaction_for_which_ddl_waits_can_read_the_past():
     world = leased()
     then = now(world)

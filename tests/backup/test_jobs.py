@@ -22,6 +22,8 @@ from txndb.sql.backup.protected_timestamps import read_protected_timestamps
 from txndb.sql.job_types import concurrent_index
 from txndb.sql.jobs import claims, records
 
+pytestmark = pytest.mark.slow
+
 ROWS = 60
 BACKUP_BYTES = 4000
 VALID = "SELECT indisvalid FROM pg_index WHERE indexrelid = 'i'::regclass"
@@ -442,6 +444,7 @@ def test_every_node_reports_the_age_of_the_last_good_backup(monkeypatch):
     assert ages() == pytest.approx([21] * 3, abs=2)
 
 
+@pytest.mark.quick
 def test_a_job_stores_only_the_beginning_of_a_long_error():
     world = cluster_with_rows()
     world.at(1, "UPDATE t SET filler = repeat('x', 100000) WHERE k = 1")

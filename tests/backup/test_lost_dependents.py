@@ -5,6 +5,8 @@ import pytest
 from tests.support.backup.databases import code, now, rows
 from tests.support.backup.databases import one as one
 
+pytestmark = pytest.mark.slow
+
 SHOP = """
     CREATE ROLE clerk; CREATE ROLE guest; CREATE SCHEMA sales;
     CREATE TABLE orders (id serial PRIMARY KEY, total int) {layout};
@@ -125,6 +127,7 @@ def test_a_copy_gets_the_statements_of_all_dependents(one):
     assert rows(one, "SELECT whole FROM archive") == []
 
 
+@pytest.mark.quick
 def test_tables_that_were_dropped_together_come_back_one_by_one(one):
     one.execute(
         "CREATE TABLE a AS SELECT 1 AS x; CREATE TABLE b AS SELECT 2 AS y; CREATE VIEW v AS SELECT * FROM a, b"
@@ -158,6 +161,7 @@ def test_a_role_does_not_bring_back_the_objects_of_others(one):
     assert code(one, "TABLE v") == "42P01"
 
 
+@pytest.mark.quick
 def test_a_view_does_not_come_back_over_another_roles_function(one):
     one.execute("CREATE ROLE r; CREATE TABLE t (k int); CREATE FUNCTION f() RETURNS int RETURN 1")
     one.execute("CREATE VIEW v AS SELECT f() FROM t")

@@ -18,7 +18,6 @@ from tests.support.backup.continuous import (  # noqa: F401
     until,
 )
 from tests.support.backup.jobs import KEY, files
-from tests.support.breadth import first_seeds_in_gate
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.exceptions import SqlError
 from txndb.primitives.ids import physical_us
@@ -147,7 +146,8 @@ def run_random_statements(world, rng, session, count, on_moment):
             on_moment()
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(24)))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(24))
 def test_every_moment_of_a_merged_chain_equals_the_source(seed, monkeypatch):
     """Each moment is restored with the chain that was listed soon after it, resumed on a new one, and restored anew."""
     rng = Random(seed)
@@ -210,6 +210,7 @@ def check_order(versions):
         ended |= {key} - {next_key}
 
 
+@pytest.mark.slow
 def test_restore_keeps_its_full_backup_if_a_newer_one_is_completed_before_it_resumes():
     world = LeaseWorld(started=1, machines=1)
     world.at(1, "CREATE TABLE t AS SELECT 1", f"{SCHEDULE} FULL BACKUP '2 seconds'")
@@ -248,6 +249,7 @@ def test_restore_resumes_from_a_checkpoint_that_has_only_the_number_of_its_backu
     assert target.checkpoints_left == -2
 
 
+@pytest.mark.slow
 def test_database_and_table_are_restored_as_of_a_moment_inside_a_merged_increment():
     world = LeaseWorld(started=1, machines=1)
     world.at(1, SCHEDULE)

@@ -6,6 +6,8 @@ from tests.support.backup.databases import code, rows
 from tests.support.backup.databases import one as one
 from tests.support.backup.databases import other as other
 
+pytestmark = pytest.mark.slow
+
 ROLES = (
     "SELECT rolname, rolcanlogin, rolcreatedb, rolpassword FROM pg_authid WHERE rolname !~ '^pg_' ORDER BY 1"
 )
@@ -63,6 +65,7 @@ def test_a_unique_index_stays_invalid_only_on_request(one, other, tmp_path):
     assert rows(other, "SELECT indisvalid FROM pg_index WHERE indexrelid = 'i'::regclass") == [(False,)]
 
 
+@pytest.mark.quick
 def test_a_copy_from_the_clusters_own_backup_revives_no_grant(one, tmp_path):
     one.execute("CREATE TABLE t AS SELECT 1 AS k; CREATE ROLE ann; GRANT SELECT ON t TO ann")
     one.execute(f"BACKUP TABLE t INTO '{tmp_path}'")

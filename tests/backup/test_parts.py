@@ -4,6 +4,7 @@ import asyncio
 from random import Random
 
 import msgspec
+import pytest
 
 from txndb.encoding.locations import IndexLocation
 from txndb.sql.backup.backup import BackupCheckpoint
@@ -27,6 +28,7 @@ def divided(cuts, look_ups):
     return asyncio.run(divide(INDEXES, ranges))
 
 
+@pytest.mark.slow
 def test_every_key_is_copied_once_although_ranges_change_between_runs():
     rng = Random(1)
     for _ in range(50):

@@ -16,6 +16,7 @@ def then(one):
     return now(one)
 
 
+@pytest.mark.slow
 def test_deleted_rows_come_back_within_a_transaction_at_each_level(one, then):
     insert = f"INSERT INTO t SELECT * FROM t {then} WHERE k IN (1, 2, 3)"
     one.execute("DELETE FROM t WHERE k = 1")
@@ -30,6 +31,7 @@ def test_deleted_rows_come_back_within_a_transaction_at_each_level(one, then):
     assert rows(one, "TABLE t") == ROWS[1:]
 
 
+@pytest.mark.slow
 def test_the_query_sees_the_table_as_it_was_defined(one, then):
     for change in ("ALTER TABLE t DROP v, ALTER k TYPE text", "TRUNCATE t", "DROP TABLE t"):
         one.execute(change)
@@ -39,6 +41,7 @@ def test_the_query_sees_the_table_as_it_was_defined(one, then):
         one.execute("DROP TABLE u")
 
 
+@pytest.mark.slow
 def test_parameters_and_constants_take_the_types_of_their_places(one, then):
     [(moment,)] = rows(one, "SELECT clock_timestamp()")
     one.execute("CREATE TABLE u (k int, a date, b date, c int)")
@@ -129,6 +132,7 @@ def test_the_clause_is_refused_where_it_cannot_apply(one, then):
     one.execute("ROLLBACK")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sets", ["ROLLUP (2)", "GROUPING SETS ((1, 2), (1))"])
 def test_a_constant_is_null_in_the_grouping_sets_that_omit_it(one, then, sets):
     one.execute("CREATE TABLE u (k int, label text, day date)")

@@ -27,6 +27,7 @@ def test_protected_timestamp_keeps_deletions_for_the_next_incremental_backup(wor
     assert world.at(1, "DROP TABLE t", "RESTORE FROM 'b'", "TABLE t") == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("option", "seconds"), [("", 8), ("WITH no_hold", 5)])
 def test_incremental_backup_fails_if_the_protected_timestamp_is_missing_or_expired(world, option, seconds):
     world.at(1, f"BACKUP INTO 'b' {option}")

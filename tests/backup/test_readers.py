@@ -9,7 +9,6 @@ import msgspec
 import pytest
 
 from tests.support.backup.jobs import files, outcome, until
-from tests.support.breadth import first_seeds_in_gate
 from tests.support.cluster.lease_world import dispose_worlds
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.encoding.keys import TABLES
@@ -23,6 +22,8 @@ from txndb.sql.backup.archive import Manifest, decode_page
 from txndb.sql.backup.memory import READ_BYTES
 from txndb.sql.jobs import claims
 from txndb.txn.reads.snapshots import SnapshotReads
+
+pytestmark = pytest.mark.slow
 
 MB = 1024 * 1024
 ROWS = "SELECT * FROM t ORDER BY k"
@@ -160,7 +161,7 @@ def test_tables_and_buckets_of_a_group_are_read_at_once(reads):
     assert world.sql("DROP TABLE t, b, a", "RESTORE FROM 'b'", joined) == before
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(3)))
+@pytest.mark.parametrize("seed", range(3))
 def test_several_readers_copy_the_same_versions_as_one(seed, reads, monkeypatch):
     rng = Random(seed)
     world = spread_world(file_bytes=rng.choice((1500, 4000, 20_000)))
@@ -319,6 +320,7 @@ def test_a_failed_read_or_a_cancel_stops_all_reads_and_frees_their_memory(code, 
     assert world.sql("SHOW JOBS")[0][4] == ("failed" if code == SqlState.IO_ERROR else "canceled")
 
 
+@pytest.mark.quick
 def test_reads_wait_for_the_processor_limit_of_the_backups_role(reads):
     async def use_up_allowance():
         tenant = TENANT.get()

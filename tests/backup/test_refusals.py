@@ -11,6 +11,8 @@ from txndb.sim.machine.bucket import Bucket
 from txndb.sql.backup.archive import CredentialsError
 from txndb.sql.job_types import job_runner
 
+pytestmark = pytest.mark.slow
+
 TABLE = "CREATE TABLE t AS SELECT 1 AS v"
 
 
@@ -49,6 +51,7 @@ def test_a_job_with_expired_credentials_is_retried_then_paused_and_resumes_from_
     assert world.at(1, "DROP TABLE t", "RESTORE TABLE t FROM 'b'", "TABLE t") == [(1,)]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("has_begun", [False, True])
 def test_a_scheduled_job_waits_for_credentials_only_if_it_has_begun(world, monkeypatch, has_begun):
     monkeypatch.setattr(job_runner, "PAUSING_RUN", 1)

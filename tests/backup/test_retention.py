@@ -6,7 +6,6 @@ from random import Random
 
 import pytest
 
-from tests.support.breadth import first_seeds_in_gate
 from txndb.exceptions.sqlstate import SqlState
 from txndb.primitives.ids import make_timestamp
 from txndb.sim.machine.bucket import Bucket
@@ -144,7 +143,8 @@ async def check_random_location(rng):
     return bool(deleted), deleted < if_all_were_readable
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(20)))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(20))
 def test_retention_deletes_what_reading_everything_would_unless_an_unreadable_backup_may_need_it(seed):
     rng = Random(seed)
     with closing(asyncio.Runner()) as runner:

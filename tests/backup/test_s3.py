@@ -26,6 +26,8 @@ from txndb.server.backup_locations import bucket_clients, buckets
 from txndb.server.backup_locations.locations import open_location
 from txndb.tools.localcluster import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def endpoint():
@@ -177,6 +179,7 @@ def proxy(bucket, monkeypatch):
         thread.join()
 
 
+@pytest.mark.quick
 def test_s3_upload_carries_a_checksum_and_deletion_uses_a_single_object_request(bucket, proxy):
     async def run():
         location = open_location(bucket)
@@ -261,6 +264,7 @@ def test_persistent_s3_error_reports_only_status_code_and_message(bucket, proxy,
     assert (caught.value.code, len(proxy.faults) < 9_999) == ("58030", is_retried)
 
 
+@pytest.mark.quick
 def test_unreachable_s3_endpoint_fails_quickly_with_a_hint(bucket, monkeypatch):
     monkeypatch.setattr(buckets, "FIRST_CONTACT_S", 0.05)
     with socket.socket() as unused:

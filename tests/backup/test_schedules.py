@@ -12,6 +12,8 @@ from txndb.sql.backup.retention import expired_backups
 from txndb.sql.jobs import schedules
 from txndb.sql.jobs.schedules import next_time
 
+pytestmark = pytest.mark.slow
+
 JOBS = "SELECT status, description LIKE '%LATEST%' FROM txndb_internal.jobs WHERE schedule_id > 0 ORDER BY job_id"
 MONTH_US = 30 * 86_400_000_000
 
@@ -94,6 +96,7 @@ def test_retention_deletes_the_files_of_a_canceled_backup(world):
     assert len({name[:32] for name in files(world) if name[0].isdigit()}) == 2
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("layout", "cutoff", "expired"),
     [
@@ -139,6 +142,7 @@ def test_retention_selects_only_expired_backups_that_no_kept_backup_needs(layout
     assert "".join(gone.name for gone in expired_backups(backups, unreadable, backups[-1], cutoff)) == expired
 
 
+@pytest.mark.quick
 def test_schedules_can_be_created_paused_resumed_and_dropped_and_bad_options_fail(one, tmp_path):  # noqa: F811
     create = f"CREATE SCHEDULE 'every night' FOR BACKUP INTO '{tmp_path}/a' WITH {KEY} RECURRING '30 2 * * *'"
     (row,) = rows(one, f"{create} WITH SCHEDULE OPTIONS retention = '1 month 2 days'")
@@ -251,6 +255,7 @@ def test_schedule_that_ran_under_a_future_date_runs_again_once_the_clock_is_corr
     assert {status for status, _ in world.at(1, JOBS)} == {"succeeded"}
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("expression", "equivalent"),
     [

@@ -6,6 +6,8 @@ import txndb
 from tests.support.backup.databases import code, other, rows  # noqa: F401
 from tests.support.sql.harness import Database, error_of, outcome, run_async
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = """
     CREATE ROLE keeper; CREATE ROLE reader; CREATE SCHEMA s; CREATE TABLE s.other (k int);
     CREATE TYPE mood AS ENUM ('sad', 'fine'); CREATE TYPE pair AS (n int, c regclass);
@@ -61,6 +63,7 @@ def test_value_whose_object_is_not_restored_names_no_other_object(back_up, other
     assert rows(other, "SELECT count(*) FROM pg_largeobject_metadata") == [(0,)]
 
 
+@pytest.mark.quick
 def test_template_copy_renumbers_values():
     async def run():
         db = Database()

@@ -60,6 +60,7 @@ def test_t9_point_in_time_restore_works_after_the_clock_was_temporarily_set_to_1
     assert restored(world, moment_us) == 1
 
 
+@pytest.mark.slow
 def test_t9_point_in_time_restore_uses_wall_clock_times_after_the_time_offset_changed(world):
     back_up(world, "INTO")
     before_us = set_value(world, 1)
@@ -91,6 +92,7 @@ def test_t9_point_in_time_restore_is_refused_if_no_backup_recorded_the_time_offs
         restored(world, moment_us)
 
 
+@pytest.mark.slow
 def test_t9_schedule_and_backup_age_recover_after_the_clock_was_ahead(world):
     def succeeded():
         return world.at(1, "SELECT count(*) FROM txndb_internal.jobs WHERE status = 'succeeded'")[0][0]

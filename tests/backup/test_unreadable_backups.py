@@ -7,6 +7,8 @@ from tests.support.backup.cloud import cloud  # noqa: F401
 from tests.support.backup.databases import code, one, rows  # noqa: F401
 from txndb.shell.backup import command
 
+pytestmark = pytest.mark.slow
+
 # ruff: noqa: F811
 
 ADDRESS = "s3://bucket"
@@ -81,6 +83,7 @@ def test_a_schedule_with_retention_succeeds_beside_a_refused_manifest_and_keeps_
     assert all(f"{name}.manifest" in cloud.objects for name in names)
 
 
+@pytest.mark.quick
 def test_a_manifest_that_the_file_system_cannot_read_affects_only_its_backup(one, tmp_path):
     names = [rows(one, f"BACKUP INTO '{tmp_path}'")[0][0] for _ in range(2)]
     (tmp_path / f"{names[0]}.manifest").unlink()

@@ -24,6 +24,8 @@ from txndb.checkers.linearizability import STEPS_MAX, Pure, Step
 from txndb.checkers.models import judge
 from txndb.checkers.register import check_history, pure, step
 
+pytestmark = pytest.mark.slow
+
 _seeds = st.integers(min_value=0, max_value=1 << 32)
 
 
@@ -206,6 +208,7 @@ def test_counter_checker_rejects_nonlinearizable_reads_even_between_the_possible
     assert {(True, True), (True, False), (False, False)} == set(verdicts)
 
 
+@pytest.mark.quick
 def test_register_checker_detects_a_read_of_an_unwritten_value() -> None:
     found = 0
     for seed in range(200):

@@ -239,6 +239,7 @@ def test_history_with_a_byte_order_mark_is_accepted(encoding: str) -> None:
     assert CliRunner().invoke(main, ["check", "-", "--model", "register"], input=text).exit_code == 0
 
 
+@pytest.mark.slow
 def test_check_command_stops_checking_a_slow_key_once_another_key_has_an_anomaly() -> None:
     lines = []
     for key, width in (("hard", 9), ("plain", 1)):

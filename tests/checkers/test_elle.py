@@ -333,6 +333,7 @@ def test_dependency_cycle_is_found_when_real_time_edges_pass_through_auxiliary_v
     assert check_append(ops).weakest_level == "strict_serializable"
 
 
+@pytest.mark.slow
 def test_number_of_dependency_edges_is_linear_in_the_number_of_readers_and_writers() -> None:
     """The dependency graph connects readers to writers through one auxiliary vertex.
 

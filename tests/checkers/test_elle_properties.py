@@ -18,6 +18,8 @@ from txndb.checkers.elle import check_append, check_rw
 from txndb.checkers.history import Op
 from txndb.checkers.verdict import Verdict
 
+pytestmark = pytest.mark.slow
+
 SEEDS = st.integers(0, 2**32 - 1)
 LISTS_AND_REGISTERS = pytest.mark.parametrize("append", [True, False], ids=["lists", "registers"])
 
@@ -124,6 +126,7 @@ def test_lost_append_is_usually_detected() -> None:
     assert caught >= 36
 
 
+@pytest.mark.quick
 def test_verdicts_do_not_depend_on_names_of_keys() -> None:
     for seed in range(10):
         ops = record(Random(seed), "committed", txns=60, sessions=6)

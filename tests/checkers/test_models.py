@@ -103,6 +103,7 @@ def test_counterexample_shows_the_invalid_read_the_allowed_values_and_the_concur
     assert found.ops == (0, 3, 4, 5)
 
 
+@pytest.mark.slow
 def test_verdict_is_unknown_when_the_linearizability_search_reaches_its_step_limit() -> None:
     text = "".join(f"{n} invoke write {n};" for n in range(12))
     text += "".join(f"{n} ok write {n};" for n in range(12)) + "12 invoke read; 12 ok read 99"

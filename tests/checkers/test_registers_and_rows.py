@@ -69,6 +69,7 @@ def test_register_checker_checks_each_key_separately_and_ignores_reads_with_an_u
     assert check_registers(calls) == []
 
 
+@pytest.mark.slow
 def test_linearizability_search_gives_an_unknown_verdict_at_its_step_limit() -> None:
     calls = [_call("write", n, n, n, 100 + n) for n in range(12)] + [_call("read", None, -1, 50, 200)]
     assert check(calls, None, step, steps_max=100).valid is None

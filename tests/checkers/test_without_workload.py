@@ -16,6 +16,8 @@ from txndb.checkers.models import judge
 from txndb.sim.run import NODE_PARTS, Request, load_parts
 from txndb.sim.world import World
 
+pytestmark = pytest.mark.slow
+
 
 def _cas_register(ops: list[Op]) -> Iterator[Op]:
     for op in ops:

@@ -32,6 +32,7 @@ def test_async_driver_has_the_same_public_names_as_the_blocking_driver() -> None
         assert {name for name in dir(theirs) if name[0] != "_"} - set(dir(ours)) <= {"next"}
 
 
+@pytest.mark.slow
 @async_test
 async def test_queries_copy_and_notifications_work_on_an_embedded_database() -> None:
     async def chunks() -> AsyncIterator[bytes]:

@@ -55,6 +55,7 @@ def run_on_both_engines(
     return on_rows, on_columns
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("query", "parameters"),
     [
@@ -77,6 +78,7 @@ def test_columnar_result_is_fetched_as_arrow_without_conversion_to_rows(
     assert (on_columns.fetchone(), on_columns.rownumber) == (None, on_rows.rowcount)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("last", ["fetchall", "fetch_text", "fetch_df", "fetch_arrow_table"])
 def test_fetch_methods_can_be_mixed_and_ignore_settings_changed_after_the_query(
     conn: Connection, last: str
@@ -143,6 +145,7 @@ def test_all_rows_of_a_columnar_query_reach_execute_copy_and_pg_stat_statements(
     assert b"".join(conn.copy_out(f"COPY ({query}) TO STDOUT")).count(b"\n") == 21
 
 
+@pytest.mark.slow
 def test_async_driver_fetches_arrow_without_conversion_to_rows(monkeypatch: pytest.MonkeyPatch) -> None:
     async def fetch() -> object:
         async with await aio.connect(autocommit=True, options={"txndb.columnar": "on"}) as conn:

@@ -22,6 +22,7 @@ from txndb.client.target import parse_target
 from txndb.testing.cluster import free_port
 
 
+@pytest.mark.slow
 def test_client_and_server_detect_a_network_outage_but_keep_slow_connections_open() -> None:
     alone = ["unshare", "--map-root-user", "--net"]
     require(Capability.USER_NAMESPACES)
@@ -30,6 +31,7 @@ def test_client_and_server_detect_a_network_outage_but_keep_slow_connections_ope
     assert set(json.loads(printed)) == {"held up", "asking", "awaiting", "node"}
 
 
+@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.skipif(psycopg.pq.version() < 180000, reason="needs libpq 18")
 def test_server_speaks_protocol_3_2_and_cancels_with_its_long_key(node_url: str) -> None:

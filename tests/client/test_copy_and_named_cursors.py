@@ -39,6 +39,7 @@ def conn(request: pytest.FixtureRequest):
         yield connection
 
 
+@pytest.mark.slow
 def test_copied_rows_keep_their_values(conn) -> None:
     types = ["int4", "text", "bytea", "numeric", "date", "text[]"]
     rows = [
@@ -59,6 +60,7 @@ def test_copied_rows_keep_their_values(conn) -> None:
     assert cursor.rowcount == 3
 
 
+@pytest.mark.slow
 def test_data_is_written_and_read_in_chunks(conn) -> None:
     data = "".join(f"{key},{'x' * 100}\n" for key in range(1000))
     with conn.cursor().copy("COPY notes FROM STDIN (FORMAT csv)") as copy:
@@ -93,6 +95,7 @@ def test_errors_of_the_server_are_raised_at_the_start_and_the_end_of_the_block(c
     assert conn.execute(COUNT).fetchone() == (0,)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", ["CSV", "(FORMAT 'csv')", "(NULL 'x')", "WITH (HEADER)"])
 def test_rows_are_refused_in_another_format(own, options: str) -> None:
     copy = own.cursor().copy(f"COPY notes FROM STDIN {options}")
@@ -187,6 +190,7 @@ def count_calls(work) -> int:
     return sum(entry.callcount for entry in profile.getstats())
 
 
+@pytest.mark.slow
 def test_copy_takes_few_calls_for_each_row(own) -> None:
     rows = [(key, f"note {key}") for key in range(500)]
     with own.cursor().copy("COPY notes FROM STDIN") as copy:

@@ -20,6 +20,8 @@ from txndb.client.target import parse_target
 from txndb.dask import read_table, read_tables
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 
+pytestmark = pytest.mark.slow
+
 GUIDE = Path(__file__).parents[2] / "docs/guides/outside-engines.md"
 ACCOUNTS = (
     "CREATE TABLE accounts (id int PRIMARY KEY, branch text, balance bigint)",
@@ -113,6 +115,7 @@ def test_read_fails_when_the_node_is_silent_for_the_timeout(bank) -> None:
         ).compute()
 
 
+@pytest.mark.quick
 def test_mistakes_are_reported_before_any_task_runs(bank, monkeypatch) -> None:
     path, _ = bank
     for sqlstate, call in {
@@ -137,7 +140,6 @@ def test_mistakes_are_reported_before_any_task_runs(bank, monkeypatch) -> None:
         read_table(path, "accounts")
 
 
-@pytest.mark.breadth(reason="It starts a cluster and Dask, and the gate tests the partitions of a snapshot.")
 @pytest.mark.process
 def test_guide_runs_and_a_partition_is_read_again_when_its_node_is_killed(tmp_path, monkeypatch) -> None:
     with LocalCluster(tmp_path, 3, ["--store", "memory"]) as cluster:

@@ -72,6 +72,7 @@ def test_value_constructors_and_type_objects_follow_pep_249() -> None:
 # connections
 
 
+@pytest.mark.slow
 def test_commit_keeps_changes_and_rollback_discards_them(database: Connect) -> None:
     connection, cursor = _connect_with_samples(database)
     connection.commit()
@@ -118,6 +119,7 @@ def test_using_a_closed_connection_or_cursor_raises(database: Connect) -> None:
             call()
 
 
+@pytest.mark.slow
 def test_with_block_commits_on_success_and_rolls_back_on_an_exception(database: Connect) -> None:
     with database() as connection, connection.cursor() as cursor:
         cursor.execute(CREATE)
@@ -145,6 +147,7 @@ def test_autocommit_controls_whether_a_statement_opens_a_transaction(database: C
     assert connection.execute("SELECT count(*) FROM booze").fetchone() == (0,)
 
 
+@pytest.mark.slow
 def test_two_threads_may_share_a_connection(database: Connect) -> None:
     connection = database(autocommit=True)
     matches: list[Any] = []
@@ -176,6 +179,7 @@ def test_cursor_description_is_set_only_after_a_statement_that_returns_rows(data
     assert cursor.description is None
 
 
+@pytest.mark.slow
 def test_rowcount_is_the_number_of_rows_changed_or_returned(database: Connect) -> None:
     connection = database()
     cursor = connection.cursor()
@@ -211,6 +215,7 @@ def test_execute_accepts_each_parameter_style(database: Connect, sql: str, param
     assert cursor.execute("SELECT name FROM booze").fetchall() == [("Cooper's",)] * 3
 
 
+@pytest.mark.slow
 def test_executemany_runs_every_parameter_set_and_sums_rowcount(database: Connect) -> None:
     connection = database()
     cursor = connection.cursor()
@@ -224,6 +229,7 @@ def test_executemany_runs_every_parameter_set_and_sums_rowcount(database: Connec
     assert cursor.execute("SELECT count(*) FROM booze").fetchone() == (606,)
 
 
+@pytest.mark.slow
 def test_executemany_is_all_or_nothing_under_autocommit(database: Connect) -> None:
     connection = database(autocommit=True)
     cursor = connection.cursor()
@@ -326,6 +332,7 @@ def test_integrity_errors_name_the_constraint(database: Connect) -> None:
         assert caught.value.fields["n"] == "booze_pkey"
 
 
+@pytest.mark.slow
 def test_prepared_select_returns_a_newly_added_column(database: Connect) -> None:
     connection = database(autocommit=True)
     connection.execute("CREATE TABLE booze (a int)")
@@ -336,6 +343,7 @@ def test_prepared_select_returns_a_newly_added_column(database: Connect) -> None
     assert connection.execute("SELECT * FROM booze WHERE a = %s", (1,)).fetchall() == [(1, "new")]
 
 
+@pytest.mark.slow
 def test_prepared_insert_runs_exactly_once_after_a_schema_change(database: Connect) -> None:
     """A prepared INSERT that ALTER TABLE has made outdated inserts its row exactly once.
 

@@ -26,6 +26,7 @@ def embedded():
         yield conn
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists the native threads of a process")
 def test_forking_with_an_open_embedded_database_neither_hangs_the_child_nor_harms_the_parent(tmp_path):
     command = [sys.executable, "-W", "ignore::DeprecationWarning", Path(__file__).with_name("forking.py")]
@@ -33,7 +34,7 @@ def test_forking_with_an_open_embedded_database_neither_hangs_the_child_nor_harm
     assert (result.stdout, result.stderr) == ("4\n", "")
 
 
-@pytest.mark.breadth(reason="The gate has another test of a fork with an open database.")
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux can fork safely while threads run")
 def test_forked_child_runs_on_rows_while_its_parent_uses_duckdb_and_on_copies_afterward():
     program = Path(__file__).with_name("forking.py")
@@ -67,6 +68,7 @@ def test_connection_that_is_dropped_after_an_error_is_freed_without_a_garbage_co
         gc.enable()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_in_cycle", [False, True])
 def test_garbage_collected_connection_rolls_back_and_unlocks_its_data_directory(
     tmp_path, monkeypatch, is_in_cycle
@@ -84,6 +86,7 @@ def test_garbage_collected_connection_rolls_back_and_unlocks_its_data_directory(
     DataDir.open(tmp_path).close()
 
 
+@pytest.mark.slow
 def test_node_that_stops_after_a_disk_error_reports_the_cause_and_can_be_opened_again(
     tmp_path, monkeypatch, caplog
 ):
@@ -198,6 +201,7 @@ def test_existing_data_directory_is_used_even_if_its_name_looks_like_an_address_
     assert parse_target(name).path == str(tmp_path / name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "malformed"),
     [
@@ -219,6 +223,7 @@ def test_target_that_is_none_is_not_taken_for_a_database_in_memory():
         asyncio.run(aio.connect(None, autocommit=True))
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_directory_opens_as_an_embedded_database_only_until_its_node_has_a_peer(tmp_path):
     with LocalCluster(tmp_path, 1) as cluster:

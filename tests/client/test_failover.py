@@ -29,6 +29,7 @@ def test_connect_uses_the_first_reachable_host(servers: tuple[Serving, Serving])
     assert servers[1].sessions
 
 
+@pytest.mark.slow
 def test_connect_fails_when_no_host_is_reachable() -> None:
     with pytest.raises(driver.OperationalError) as caught:
         driver.connect(url_of(free_port(), free_port()))
@@ -362,6 +363,7 @@ def test_copy_transfers_rows_both_ways_and_recovers_from_errors(servers: tuple[S
         assert connection.execute("SELECT count(*) FROM t").fetchone() == (1000,)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [KeyboardInterrupt, ZeroDivisionError])
 @pytest.mark.parametrize("autocommit", [False, True])
 def test_connection_stays_usable_after_the_iterator_passed_to_copy_in_raises(

@@ -132,6 +132,7 @@ def test_enum_member_is_sent_by_name_unless_it_is_a_str_or_a_number(conn) -> Non
         conn.execute("SELECT %s", [enum.Flag("Access", "READ WRITE")(0)])
 
 
+@pytest.mark.slow
 def test_missing_values_of_pandas_are_null(conn) -> None:
     pandas = pytest.importorskip("pandas")
     row = conn.execute("SELECT %s::int, %s::timestamp, %s::int[]", [pandas.NA, pandas.NaT, [1, pandas.NA]])

@@ -25,6 +25,7 @@ TEXTS = {
 }
 
 
+@pytest.mark.slow
 def test_rows_equal_those_converted_value_by_value():
     for seed in range(200):
         rng = random.Random(seed)

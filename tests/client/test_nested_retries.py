@@ -10,6 +10,7 @@ from txndb.sqlalchemy import run_transaction
 pytestmark = pytest.mark.txndb(nodes=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source_of", [lambda engine: engine, sessionmaker], ids=["engine", "session"])
 def test_sqlalchemy_retries_a_failure_in_begin_nested(txndb_world, source_of):
     def work(connection):

@@ -13,9 +13,10 @@ from contextlib import closing
 import pytest
 
 import txndb
-from tests.support.breadth import only_in_gate
 from tests.support.client.fixtures import Connect
 from txndb import aio
+
+pytestmark = pytest.mark.slow
 
 READ = "SELECT balance FROM accounts"
 WRITE = "UPDATE accounts SET balance = balance + 1"
@@ -23,8 +24,6 @@ CREATE = "CREATE TABLE accounts (id INT PRIMARY KEY, balance INT); INSERT INTO a
 OUTLAST_WARNING = "SELECT pg_sleep(1.6)"
 """A wait that has lasted for this statement has had its warning, if one is due."""
 ON_REQUEST = {"txndb.reader_yield_after": "0"}
-VARIANT = "The gate makes the same check with another statement."
-BREADTH = pytest.mark.breadth(reason=VARIANT)
 
 
 @pytest.fixture
@@ -38,6 +37,7 @@ def pair(embedded: Connect) -> Iterator[tuple[txndb.Connection, txndb.Connection
         admin.execute("ALTER ROLE root RESET txndb.reader_yield_after")
 
 
+@pytest.mark.quick
 def test_reader_yields_with_a_warning_and_cannot_lose_the_update(pair) -> None:
     reader, writer = pair
     (process_id,) = reader.execute("SELECT pg_backend_pid()").fetchone()
@@ -54,16 +54,12 @@ def test_reader_yields_with_a_warning_and_cannot_lose_the_update(pair) -> None:
 
 @pytest.mark.parametrize(
     "statement",
-    only_in_gate(
-        ["DROP TABLE accounts"],
-        [
-            "DROP TABLE accounts",
-            "TRUNCATE accounts",
-            "CREATE INDEX ON accounts (balance)",
-            f"{READ} FOR UPDATE",
-        ],
-        reason=VARIANT,
-    ),
+    [
+        "DROP TABLE accounts",
+        "TRUNCATE accounts",
+        "CREATE INDEX ON accounts (balance)",
+        f"{READ} FOR UPDATE",
+    ],
 )
 def test_all_readers_yield_despite_client_min_messages(pair, statement: str) -> None:
     first, writer = pair
@@ -84,6 +80,7 @@ def test_reader_yields_to_a_statement_whose_data_fills_the_socket(pair) -> None:
         writer.executemany("INSERT INTO accounts VALUES (%s, length(%s))", rows)
 
 
+@pytest.mark.quick
 def test_warning_as_an_error_cancels_the_statement_before_the_reader_yields(pair) -> None:
     reader, writer = pair
     reader.execute(READ)
@@ -98,13 +95,9 @@ def test_warning_as_an_error_cancels_the_statement_before_the_reader_yields(pair
     ("held", "wanted", "advice"),
     [
         (WRITE, WRITE, "has written"),
-        pytest.param("LOCK TABLE accounts", WRITE, "cannot give up", marks=BREADTH),
-        pytest.param(
-            "SELECT pg_advisory_lock(1)", "SELECT pg_advisory_lock(1)", "advisory lock", marks=BREADTH
-        ),
-        pytest.param(
-            f"SET LOCAL txndb.reader_yield_after = -1; {READ}", WRITE, "cannot give up", marks=BREADTH
-        ),
+        ("LOCK TABLE accounts", WRITE, "cannot give up"),
+        ("SELECT pg_advisory_lock(1)", "SELECT pg_advisory_lock(1)", "advisory lock"),
+        (f"SET LOCAL txndb.reader_yield_after = -1; {READ}", WRITE, "cannot give up"),
     ],
 )
 def test_blocker_that_cannot_yield_is_named_and_keeps_its_work(
@@ -120,6 +113,7 @@ def test_blocker_that_cannot_yield_is_named_and_keeps_its_work(
     assert waiter.execute(READ).fetchall() == [(100 + (held == WRITE),)]
 
 
+@pytest.mark.quick
 def test_reader_that_another_thread_has_used_last_keeps_its_locks(pair) -> None:
     reader, writer = pair
 
@@ -138,9 +132,7 @@ def test_reader_that_another_thread_has_used_last_keeps_its_locks(pair) -> None:
     assert writer.execute(READ).fetchall() == [(201,)]
 
 
-@pytest.mark.parametrize(
-    "timeout", only_in_gate(["lock_timeout"], ["lock_timeout", "statement_timeout"], reason=VARIANT)
-)
+@pytest.mark.parametrize("timeout", ["lock_timeout", "statement_timeout"])
 def test_statement_with_a_timeout_waits_for_it(pair, timeout: str) -> None:
     reader, writer = pair
     reader.execute(READ)

@@ -27,6 +27,7 @@ def test_version_matches_the_package_metadata() -> None:
     assert txndb.__version__ == metadata.version("txndb")
 
 
+@pytest.mark.slow
 def test_importing_the_server_does_not_import_the_driver() -> None:
     program = "import sys, txndb, txndb.server.main; sys.exit('txndb.client' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program], timeout=60).returncode == 0
@@ -49,6 +50,7 @@ def test_readme_python_example_transfers_money_between_two_accounts() -> None:
         connection.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("setup", ["pass", "gc.disable()", "gc.freeze()"])
 def test_embedded_database_keeps_the_collectors_state_and_imports_no_server(setup: str) -> None:
     program = f"""
@@ -62,6 +64,7 @@ assert "txndb.server.main" not in sys.modules and "numpy" not in sys.modules
     subprocess.run([sys.executable, "-c", program], timeout=60, check=True)
 
 
+@pytest.mark.slow
 def test_embedded_database_imports_rare_subsystems_on_first_use() -> None:
     program = """
 import sys, txndb
@@ -84,6 +87,7 @@ for name in DEFERRED_MODULES:
     subprocess.run([sys.executable, "-c", program], timeout=60, check=True)
 
 
+@pytest.mark.slow
 def test_server_defers_no_subsystem() -> None:
     program = """
 import sys, txndb.cluster.node, txndb.server.pg.listener

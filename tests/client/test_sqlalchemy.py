@@ -56,6 +56,7 @@ def test_url_with_a_password_but_no_host_creates_no_directory() -> None:
         sa.create_engine("txndb://app:secret@/shop")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [15, 18])
 def test_rows_and_table_definitions_persist_after_the_sqlalchemy_engine_is_disposed(
     tmp_path: Path, version: int
@@ -100,6 +101,7 @@ def test_run_transaction_retries_on_a_new_connection_after_a_disconnect() -> Non
     engine.dispose()
 
 
+@pytest.mark.slow
 @async_test
 async def test_async_sessions_retry_conflicts_and_stream_results() -> None:
     engine = create_async_engine("txndb://")

@@ -26,6 +26,7 @@ def begin_drain(world):
     core_of(world, 1).begin(server_of(world, 1).drain, 0.1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("autocommit", [False, True])
 @pytest.mark.parametrize(
     ("call", "row_count"),
@@ -54,6 +55,7 @@ def test_Y9_request_runs_once_on_the_next_node(world, call, row_count, autocommi
         assert connection.execute("SELECT sum(a) FROM t").fetchone() == (row_count,)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "state",
     [

@@ -131,6 +131,7 @@ def test_psycopgs_ways_to_reset_the_level_keep_transactions_atomic(conn):
     assert not conn.autocommit
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "write",
     [
@@ -183,6 +184,7 @@ def test_only_a_near_miss_of_an_attribute_is_refused(conn):
         assert getattr(conn, name) == 7
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("autocommit", [False, True])
 @pytest.mark.parametrize("driver", [txndb, psycopg], ids=["txndb", "psycopg"])
 @pytest.mark.process

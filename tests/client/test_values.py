@@ -56,6 +56,7 @@ VALUES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("type_name", "value"), VALUES)
 def test_python_values_are_unchanged_after_insert_and_select(
     database: Connect, type_name: str, value: object
@@ -206,6 +207,7 @@ def test_nul_character_or_lone_surrogate_raises_data_error() -> None:
         driver.connect(user="ro\0ot")
 
 
+@pytest.mark.slow
 def test_executemany_with_large_parameters_and_results_does_not_deadlock() -> None:
     large = "x" * 500_000
     with driver.connect() as conn, conn.cursor() as cursor:
@@ -240,6 +242,7 @@ def test_json_parameters_may_be_lists_or_null_and_the_jsonb_question_mark_is_not
     assert connection.execute("SELECT '{}'::jsonb ? 'a'", ()).fetchone() == (False,)
 
 
+@pytest.mark.slow
 def test_prepared_statement_sees_schema_changes_in_its_own_transaction(database: Connect) -> None:
     connection = database()
     connection.execute("CREATE TABLE everything AS SELECT 1 AS a")

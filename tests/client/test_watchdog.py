@@ -14,6 +14,8 @@ from txndb.host import silence
 from txndb.tools.keyring import Keyring
 from txndb.tools.localcluster import LocalNode
 
+pytestmark = pytest.mark.slow
+
 LEAVE_S = 15
 INSERT = "INSERT INTO t VALUES (1)"
 
@@ -61,6 +63,7 @@ def test_run_transaction_goes_on_at_the_majority(world):
         assert world.now_s - began_s < LEAVE_S
 
 
+@pytest.mark.quick
 def test_short_statement_timeout_does_not_hide_that_the_node_is_cut_off(world):
     connection = world.connect(3, autocommit=True)
     connection.execute("SET statement_timeout = '1s'")

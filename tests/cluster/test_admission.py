@@ -15,6 +15,8 @@ from tests.support.cluster.lease_world import LeaseWorld
 from txndb.exceptions import OverloadedError, TxndbError
 from txndb.sim.overload import slow_processor
 
+pytestmark = pytest.mark.slow
+
 READ = "SELECT v FROM t WHERE k = 1"
 ADD = "UPDATE t SET v = v + 1 WHERE k = {}"
 SCAN = "SELECT count(*) FROM t"
@@ -320,6 +322,7 @@ def test_peer_with_a_stale_catalog_does_not_restore_an_old_cpu_limit(tenants):
     assert tenants.scheduler.tenant(old).share.limit_percent == 10
 
 
+@pytest.mark.quick
 def test_extended_protocol_commit_does_not_wait_for_admission(tenants):
     tenants.admin("ALTER ROLE ann SET txndb.cpu_limit = 1")
     (session,) = tenants.sessions("ann")

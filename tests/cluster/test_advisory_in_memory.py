@@ -10,6 +10,8 @@ from txndb.ranges import api
 from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.txn.routing import Sender
 
+pytestmark = pytest.mark.slow
+
 LOCK = "SELECT pg_advisory_xact_lock(1)"
 SHARE = "SELECT pg_advisory_xact_lock_shared(1)"
 TRY = "SELECT pg_try_advisory_xact_lock(1)"
@@ -157,6 +159,7 @@ def test_rows_that_are_not_fetched_take_no_locks(world):
     assert len(world.at(1, HELD)) == 4
 
 
+@pytest.mark.quick
 def test_delayed_duplicate_does_not_take_a_released_lock_again(world, requests):
     Client(world, 2, "BEGIN", "SAVEPOINT early", LOCK, "ROLLBACK TO early")
     sender = world.node(2).sender

@@ -15,6 +15,7 @@ def world():
     dispose_worlds()
 
 
+@pytest.mark.slow
 def test_release_wakes_only_the_first_waiter_of_each_node(world, monkeypatch):
     holder = world.connect(1)
     world.execute(holder, "BEGIN", LOCK)

@@ -11,6 +11,8 @@ from txndb.cluster.bucket_leases import BucketLeases
 from txndb.cluster.wire.messages import Members
 from txndb.encoding.keys import decode_group_prefix, group_bucket
 
+pytestmark = pytest.mark.slow
+
 GROUP = (
     "CREATE TABLESPACE shop WITH (bucket_count = 4)",
     "CREATE TABLE tenants (id int PRIMARY KEY, n int) TABLESPACE shop",
@@ -39,6 +41,7 @@ def leaders(world):
     )
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("key", [0, 7, -5, 2**40, "", "acme", "Zoë", UUID(int=12345)])
 def test_the_bucket_of_a_bound_key_is_the_one_that_stores_it(embedded, key):
     expected = group_bucket(key.bytes if isinstance(key, UUID) else key, 4)
@@ -52,6 +55,7 @@ def test_equal_keys_of_different_types_have_one_bucket_and_null_has_none(embedde
     assert embedded.execute("SELECT txndb_bucket(NULL, 1)").fetchall() == [(None,)]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("arguments", "code"),
     [
@@ -69,6 +73,7 @@ def test_the_bucket_function_refuses_what_is_no_group_or_no_group_key(embedded, 
     assert caught.value.sqlstate == code
 
 
+@pytest.mark.quick
 def test_any_role_sees_every_bucket_of_an_embedded_database(embedded):
     summary = """SELECT tablespace, array_agg(bucket ORDER BY bucket), count(DISTINCT range_id), min(leaseholder),
         max(sql_address) FROM txndb_internal.buckets GROUP BY 1 ORDER BY 1"""
@@ -158,7 +163,6 @@ def test_a_members_own_word_replaces_the_sql_address_of_its_previous_process():
     assert addresses() == {"db2:7500"}
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("gateway", [1, 2])
 @pytest.mark.parametrize(
     "statements",

@@ -16,6 +16,8 @@ from txndb.txn.buffer import sorter
 from txndb.txn.buffer.key_set import KeySet
 from txndb.txn.commit import write_set
 
+pytestmark = pytest.mark.slow
+
 ROWS = 600
 PARENTS = 20
 VALUES = {
@@ -129,6 +131,7 @@ def test_add_foreign_key_and_a_cascading_delete_match_single_rows(world, monkeyp
     assert sorted(world.execute(earlier, "SELECT id FROM child")) == sorted(everything)
 
 
+@pytest.mark.quick
 def test_add_foreign_key_checks_the_default_of_rows_that_are_older_than_the_column(world):
     world.at(
         1, "CREATE TABLE parent (k bigint PRIMARY KEY)", "CREATE TABLE child AS SELECT ARRAY[1.5] AS other"

@@ -11,6 +11,8 @@ import pytest
 from tests.support.calls import count_calls
 from txndb.testing.world import SimulatedCluster
 
+pytestmark = pytest.mark.slow
+
 LEASEHOLDER, OTHER_NODE = 1, 2
 RUNS = 20
 

@@ -30,6 +30,8 @@ from txndb.sql.session.blocks.schema_locks import SchemaLocks
 from txndb.sql.session.transactions import ATTEMPTS_MAX
 from txndb.txn.api import ReadView
 
+pytestmark = pytest.mark.slow
+
 LEASE_S = LEASE_US / 1e6
 
 
@@ -361,6 +363,7 @@ def test_d5_catalog_lease_revoked_before_it_is_installed_is_unusable(
     assert _violated_invariant(world, 3) == violation
 
 
+@pytest.mark.quick
 def test_d5_catalog_lease_that_arrives_after_the_node_gave_up_its_leases_is_not_installed(
     world: LeaseWorld,
 ) -> None:

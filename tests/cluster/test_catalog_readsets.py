@@ -26,6 +26,8 @@ from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.catalog.readset import lookup_keys
 from txndb.sql.ddl.context import DdlContext
 
+pytestmark = pytest.mark.slow
+
 LEASE_S = LEASE_US / 1e6
 NO_WAIT_S = LEASE_S / 8
 
@@ -50,7 +52,6 @@ def _run_without_waiting(world: LeaseWorld, number: int, *statements: str) -> No
     assert world.loop.now_us - since_us < NO_WAIT_S * 1e6
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("gateway", [1, 3])
 @pytest.mark.parametrize("done", ["SELECT 1", "SELECT k FROM t", "INSERT INTO t VALUES (2, 20)"])
 def test_d9_ddl_does_not_wait_for_an_idle_transaction_on_other_tables(
@@ -477,6 +478,7 @@ def test_d10_schemas_with_the_same_name_in_different_databases_do_not_conflict(w
         world.execute(session, "COMMIT")
 
 
+@pytest.mark.quick
 def test_d9_new_foreign_key_aborts_deletes_from_the_referenced_table_but_not_inserts(world):
     world.at(1, "INSERT INTO t VALUES (5, 50)")
     ddl, inserter, deleter = (world.connect(number) for number in (1, 2, 3))

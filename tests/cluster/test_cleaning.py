@@ -13,6 +13,8 @@ from txndb.sql.ddl.index_data import garbage
 from txndb.sql.executor.sequences.orphans import OrphanedCounters
 from txndb.txn.run import run
 
+pytestmark = pytest.mark.slow
+
 WORK = "CREATE TEMP TABLE work (a serial PRIMARY KEY, b int UNIQUE, c int UNIQUE)"
 REQUEST = (WORK, "INSERT INTO work (b, c) VALUES (1, 1)", "DROP TABLE work")
 
@@ -154,6 +156,7 @@ def test_plans_of_dropped_temporary_tables_leave_the_cache_and_others_stay():
     assert len(plans) == before + 1  # The cache still knows that the text of the INSERT writes.
 
 
+@pytest.mark.quick
 def test_copy_of_a_dropped_reference_table_leaves_the_cache():
     world = LeaseWorld(started=1)
     cache = world.node(1).sql.services.references

@@ -15,6 +15,8 @@ from txndb.cluster.collations import REPORT, CollationReport
 from txndb.exceptions import TxndbError
 from txndb.sql.collation_check import SAMPLE_WAIT_S, CollationCheck
 
+pytestmark = pytest.mark.slow
+
 
 def assert_insert_is_refused(world: LeaseWorld, text: str, code: str) -> None:
     with pytest.raises(TxndbError) as raised:
@@ -61,6 +63,7 @@ def test_valid_old_indexes_get_collation_fingerprints_after_the_upgrade():
     assert not world.node(1).health.warnings()
 
 
+@pytest.mark.quick
 def test_node_whose_icu_mismatches_an_index_is_unhealthy_if_a_peer_has_the_matching_icu(monkeypatch):
     async def report(_):
         return CollationReport("ICU 1.0", outdated_count=0)

@@ -23,6 +23,8 @@ from txndb.txn.api import Lock, Txn
 from txndb.txn.finishing import FORGET_AFTER_S
 from txndb.txn.routing import RangeCache
 
+pytestmark = pytest.mark.slow
+
 PREFIX = IndexLocation(9_000, 1).prefixes[0]
 A, B, Y, Z = (PREFIX + letter for letter in (b"a", b"b", b"y", b"z"))
 """A and B lie in one range, and Y and Z in the next."""
@@ -76,6 +78,7 @@ def world() -> Iterator[Cluster]:
     cluster.loop.close()
 
 
+@pytest.mark.quick
 def test_an_insert_into_one_range_commits_with_a_single_request(world: Cluster) -> None:
     txn = world.begin_with_writes(A, B)
     txn.expect_absent([A])
@@ -167,7 +170,6 @@ def test_M8_a_cancel_between_prepare_requests_is_reported_only_when_the_abort_is
     assert world.read() == [None] * 4
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("written", [(A,), (A, Y)], ids=["1PC", "parallel"])
 @pytest.mark.parametrize("leads", [False, True], ids=["follower", "quiesced leader"])
 def test_M7_commit_that_no_leader_accepted_fails_unambiguously(

@@ -18,7 +18,6 @@ from typing import Any
 
 import pytest
 
-from tests.support.breadth import first_seeds_in_gate
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 from txndb.cluster.node import Node
 from txndb.encoding.locations import IndexLocation
@@ -30,6 +29,8 @@ from txndb.txn.api import Lock
 from txndb.txn.commit.anchor import AnchorClient
 from txndb.txn.routing import Transmissions
 from txndb.txn.state import CommitState, Phase
+
+pytestmark = pytest.mark.slow
 
 PREFIX = IndexLocation(9_000, 1).prefixes[0]
 COUNTER_KEYS = [PREFIX + bytes([letter]) for letter in b"abcdef"]
@@ -193,7 +194,7 @@ class Storm(LeaseWorld):
             assert sum(key.startswith(counter_key + b"i") for key in stored) <= 1
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, [2, 3]))
+@pytest.mark.parametrize("seed", [2, 3])
 def test_commits_are_atomic_and_match_their_reported_outcome(seed: int) -> None:
     storm = Storm(seed)
     storm.run_with_faults(400)

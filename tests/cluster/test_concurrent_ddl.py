@@ -7,6 +7,8 @@ import pytest
 from tests.support.cluster.lease_world import leased
 from txndb.exceptions import TxndbError
 
+pytestmark = pytest.mark.slow
+
 INDEX_NAMES = "SELECT indexname FROM pg_indexes WHERE tablename = 't' AND indexname <> 't_pkey' ORDER BY 1"
 
 
@@ -29,7 +31,6 @@ def sqlstate_of(world, task):
     return caught.value.code
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("isolation", ["SERIALIZABLE", "READ COMMITTED"])
 @pytest.mark.parametrize("has_savepoint", [False, True])
 def test_transactions_that_index_one_table_wait_for_each_other_and_all_commit(
@@ -115,6 +116,7 @@ def test_autocommit_create_index_shows_which_session_it_waits_for(world):
     world.finish(waiting)
 
 
+@pytest.mark.quick
 def test_role_that_does_not_own_a_table_is_refused_without_queueing_behind_its_index_builds(world):
     stranger = world.connect(1)
     world.execute(stranger, "CREATE ROLE stranger", "SET ROLE stranger", "BEGIN")

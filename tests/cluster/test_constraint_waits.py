@@ -8,6 +8,8 @@ from tests.support.cluster.clients import OK, POSTGRES_18, WAITS, Client
 from tests.support.cluster.lease_world import dispose_worlds, leased
 from txndb.primitives.ids import make_timestamp
 
+pytestmark = pytest.mark.slow
+
 LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 STAY = "CREATE TABLE stay (room int, days numrange, {})"
 PER_ROOM = STAY.format("EXCLUDE USING gist (room WITH =, days WITH &&)")
@@ -200,7 +202,6 @@ def test_pipeline_of_do_nothing_keeps_only_the_locks_of_its_new_rows():
     assert outcome_behind(other, one, "INSERT INTO tag (n) VALUES (3)") == "23505"
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", LEVELS[:2])
 @pytest.mark.parametrize("rows", ["VALUES (1)", "VALUES (1), ({})", "SELECT unnest(ARRAY[{}, 1, 1])"])
 def test_do_nothing_keeps_no_lock_on_an_existing_key(rows, level):
@@ -261,7 +262,6 @@ def test_deleting_a_parent_locks_only_its_own_children(schema):
     assert outcome_behind(one, other, "INSERT INTO c VALUES (3, 0, 1)") == "23503"
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("schema", CHILDREN)
 @pytest.mark.parametrize(("change", "left"), [("id = 0", [2]), ("b = 2", [2, 2])])
 def test_action_follows_a_child_that_changes_while_it_waits(schema, change, left):
@@ -344,6 +344,7 @@ def test_for_update_blocks_references_only_to_the_rows_that_it_returns():
     assert outcome_behind(one, other, "INSERT INTO c VALUES (2)") == OK
 
 
+@pytest.mark.quick
 def test_upsert_waits_for_another_unique_key_only_if_it_inserts():
     one, other = begin(world_with(*TAGS))
     one.do("INSERT INTO tag VALUES (2, 2)")

@@ -14,6 +14,8 @@ from tests.support.cluster.lease_world import NODES, LeaseWorld, dispose_worlds
 from txndb.exceptions import RetryError
 from txndb.sim.clients import SimConnection
 
+pytestmark = pytest.mark.slow
+
 CLIENTS, TURNS = 8, 4
 
 
@@ -101,6 +103,7 @@ def test_select_takes_update_locks_only_if_its_recent_executions_were_followed_b
         world.execute(reader, "SET lock_timeout = '10ms'", "BEGIN", read)
 
 
+@pytest.mark.quick
 def test_wound_wait_grace_period_is_skipped_if_the_lock_holder_is_already_wounded() -> None:
     world = accounts(apart=True)
     hasty, patient, loser = (world.connect(number) for number in (1, 2, 3))

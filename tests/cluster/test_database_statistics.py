@@ -8,6 +8,8 @@ from tests.support.cluster.lease_world import leased
 from txndb.exceptions import TxndbError
 from txndb.sql.statistics import refresh
 
+pytestmark = pytest.mark.slow
+
 COUNTERS = "SELECT numbackends, xact_commit, xact_rollback FROM pg_stat_database WHERE datname = 'shop'"
 
 
@@ -33,6 +35,7 @@ def test_pg_stat_database_counts_the_sessions_and_transactions_of_all_nodes():
     assert world.at(1, rows) == [(5, 0, 1)]
 
 
+@pytest.mark.quick
 def test_monitoring_tools_find_one_row_of_server_statistics_and_a_description_of_each_setting():
     world = leased(tables=("t",))
     assert world.at(2, "SELECT buffers_alloc, stats_reset <= now() FROM pg_stat_bgwriter") == [(0, True)]

@@ -12,6 +12,8 @@ from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
 from txndb.exceptions import TxndbError
 from txndb.sim.clients import SimConnection
 
+pytestmark = pytest.mark.slow
+
 LOCK = "SELECT pg_advisory_xact_lock(1)"
 WRITE = "UPDATE t SET v = 5 WHERE k = 1"
 
@@ -52,6 +54,7 @@ def test_deadlock_between_an_advisory_lock_and_a_row_lock_or_ddl_fails_the_advis
         world.execute(younger, "SELECT pg_advisory_unlock(1)")
 
 
+@pytest.mark.quick
 def test_function_can_catch_the_deadlock_of_its_advisory_lock() -> None:
     world = leased()
     older, younger = world.connect(2), world.connect(3)

@@ -14,6 +14,8 @@ from txndb.resources.limits import EXPORTED_SNAPSHOTS_MAX
 from txndb.sql.backup.protected_timestamps import read_protected_timestamps
 from txndb.tools.localcluster import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 EXPORT = "SELECT pg_export_snapshot()"
 PARENT_AND_CHILD = (
     "CREATE TABLE p (id int PRIMARY KEY)",
@@ -78,6 +80,7 @@ def test_exported_snapshot_stays_readable_beyond_the_gc_ttl() -> None:
     assert world.run(read_protected_timestamps(world.node(1))) == []
 
 
+@pytest.mark.quick
 def test_parent_row_delete_with_foreign_keys_disabled_still_waits_for_a_child_insert() -> None:
     world = LeaseWorld()
     world.at(1, *PARENT_AND_CHILD)

@@ -15,6 +15,8 @@ from txndb.sim.machine import process
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, ProtectedTimestamps
 from txndb.sql.session.shared import disk_reserve
 
+pytestmark = pytest.mark.slow
+
 PURGE = "VACUUM (PURGE_DROPPED)"
 JUNK_BYTES = 400_000
 
@@ -181,6 +183,7 @@ def test_purge_keeps_protected_data_unless_told_otherwise(protector: str) -> Non
         assert caught.value.code == "55000"
 
 
+@pytest.mark.quick
 def test_purge_spares_a_table_whose_drop_has_not_committed() -> None:
     world = _world()
     dropping = world.connect(1)

@@ -14,6 +14,8 @@ from txndb.exceptions import DiskFullError
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.txn.commit import write_set
 
+pytestmark = pytest.mark.slow
+
 ROW_BYTES = 100_000
 SPARE_BYTES = 1_000_000
 RANDOM_TEXT = "(SELECT string_agg(md5(k || ' ' || n), '') FROM generate_series(1, 62) n)"
@@ -47,6 +49,7 @@ def test_leader_refuses_a_burst_of_writes_when_it_has_used_the_spare_space():
     assert world.at(1, insert(30), "SELECT count(*) FROM t") == [(count + 1,)]
 
 
+@pytest.mark.quick
 def test_writes_wait_for_the_measurement_even_if_the_tick_is_late(monkeypatch):
     world = world_with_rows(started=1)
     connections = [world.connect(1) for _ in range(8)]

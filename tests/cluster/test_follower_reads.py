@@ -9,6 +9,8 @@ from txndb.ranges import api
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.sql.session.planning.planner import Planner
 
+pytestmark = pytest.mark.slow
+
 COUNT_UPDATED = "SELECT count(*) FROM t AS OF SYSTEM TIME {} WHERE v = 'new'"
 FOLLOWER, BOUNDED = (
     COUNT_UPDATED.format("follower_read_timestamp()"),
@@ -71,6 +73,7 @@ def test_follower_read_never_sees_a_partial_transaction(monkeypatch):
     assert world.finish(waiting).rows == [(100,)]
 
 
+@pytest.mark.quick
 def test_historical_reads_respect_their_staleness_bound():
     world = PlaceWorld()
     world.sql("UPDATE t SET v = 'new'")

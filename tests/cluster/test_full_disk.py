@@ -13,6 +13,8 @@ from txndb.ranges.replica import brings_data
 from txndb.resources.limits import CATALOG_LEASE_US, LOG_ROOM_BYTES_MIN
 from txndb.sim.machine.disk import FREE_BYTES
 
+pytestmark = pytest.mark.slow
+
 
 def leader(world: LeaseWorld) -> int:
     return next(number for number in (1, 2, 3) if any(True for _ in world.node(number).store.leaders()))
@@ -74,6 +76,7 @@ def test_follower_with_a_full_disk_reserves_space_to_restart_and_catch_up() -> N
     assert digests[0] == digests[1] == digests[2]
 
 
+@pytest.mark.quick
 def test_p1_index_backfill_is_classified_as_a_write_that_a_full_disk_refuses() -> None:
     assert brings_data(IngestCommand(1, 1, Timestamp(1), [(b"\x80key", b"value")]))
 

@@ -7,6 +7,8 @@ from tests.support.cluster.placement_world import PlaceWorld
 from tests.support.replication import consumer
 from txndb.encoding.keys import decode_group_prefix
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = (
     "CREATE TABLESPACE shop WITH (bucket_count = 4)",
     "CREATE TABLE tenants (id int PRIMARY KEY, paid int) TABLESPACE shop",
@@ -126,6 +128,7 @@ def test_a_columnar_copy_has_every_bucket():
     assert on_columns(world, reader, joined)[0] == (2, 6, 21)
 
 
+@pytest.mark.quick
 def test_statistics_count_all_buckets():
     world = shop()
     world.sql("ANALYZE")

@@ -17,6 +17,8 @@ from txndb.ranges.replica import Replica
 from txndb.sim.machine.network import NetworkOptions
 from txndb.txn.commit import write_set
 
+pytestmark = pytest.mark.slow
+
 ROWS = 120
 GATEWAY = 3
 
@@ -89,6 +91,7 @@ def test_L4_large_lock_table_is_handed_over_in_pieces(stops):
     assert not any(world.node(number).handovers.are_pending for number in (2, 3))
 
 
+@pytest.mark.quick
 def test_L4_new_leader_uses_no_lock_of_a_table_that_it_cannot_fetch_completely(monkeypatch):
     answer = Handovers._answer
 
@@ -107,7 +110,6 @@ def test_L4_new_leader_uses_no_lock_of_a_table_that_it_cannot_fetch_completely(m
     assert world.at(2, "UPDATE t SET v = v + 2", "SELECT sum(v) FROM t") == [(2 * ROWS,)]
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", ["SERIALIZABLE", "READ COMMITTED"])
 @pytest.mark.parametrize("escalates", [False, True], ids=["row locks", "escalated"])
 def test_L4_large_commit_survives_lease_transfers_at_every_stage(level, escalates, monkeypatch):
@@ -167,7 +169,6 @@ def test_C1_commits_survive_a_change_of_replicas_that_removes_the_leader():
     assert world.at(1, "SELECT count(*) FROM t") == [(next(keys),)]
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("target", [2, 3])
 @pytest.mark.parametrize("change", ["SPLIT AT VALUES (110)", "UNSPLIT AT VALUES (50)"])
 def test_L4_transfer_while_the_descriptor_changes_loses_no_lock(change, target):

@@ -7,6 +7,8 @@ from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.sql.layer import SqlNode
 from txndb.exceptions import TxndbError, UnavailableError
 
+pytestmark = pytest.mark.slow
+
 CREATE = "CREATE TABLE s (id int PRIMARY KEY USING HASH WITH (bucket_count = 3), v int)"
 FILL = "INSERT INTO s SELECT 10 * i, 0 FROM generate_series(1, 60) i"
 BUCKETS = ["/s/s_pkey", "/s/s_pkey/bucket 1", "/s/s_pkey/bucket 2"]
@@ -62,6 +64,7 @@ def test_an_ordered_scan_locks_the_scanned_key_gaps_and_only_the_rows_that_it_re
         assert caught.value.code == "55P03"
 
 
+@pytest.mark.quick
 def test_splitting_a_new_hash_sharded_index_into_ranges_leaves_no_locks_behind():
     with txndb.connect(autocommit=True) as connection:
         for statement in (CREATE, FILL, "CREATE INDEX ON s (v) USING HASH"):

@@ -11,6 +11,8 @@ from txndb.cluster.node import Node
 from txndb.server.siblings import Siblings
 from txndb.sql.session.shared.statement_stats import KINDS_MAX, Statements, for_log
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def world():
@@ -141,6 +143,7 @@ def test_slow_statement_is_logged_on_one_line_with_constants_redacted(world):
     )
 
 
+@pytest.mark.quick
 def test_statement_statistics_evict_cheap_entries_and_keep_costly_ones():
     statements = Statements(10**9)
     for number in range(3 * KINDS_MAX):
@@ -148,6 +151,7 @@ def test_statement_statistics_evict_cheap_entries_and_keep_costly_ones():
     assert (10, 100, "TABLE t0") in statements.by_key and len(statements.by_key) <= KINDS_MAX
 
 
+@pytest.mark.quick
 def test_slow_first_node_does_not_blame_the_option_join(monkeypatch):
     reasons = []
     bootstrap = Node._bootstrap
@@ -161,6 +165,7 @@ def test_slow_first_node_does_not_blame_the_option_join(monkeypatch):
     assert reasons[0].startswith("it is creating a new cluster")
 
 
+@pytest.mark.quick
 def test_numbers_in_every_notation_are_left_out_of_the_log():
     assert for_log("SELECT 0xDEAD_BEEF, 4111_1111, 0b1011, 0o17, 1_0.5_5e1_0") == "SELECT ?, ?, ?, ?, ?"
 

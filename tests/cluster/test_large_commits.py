@@ -43,6 +43,7 @@ def test_r5_commit_survives_a_split_that_creates_a_range_with_none_of_the_transa
     assert calls and world.at(2, "SELECT count(*) FROM z") == [(2,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("records_max", "is_older"), [(1_000_000, False), (100, False), (100, True)])
 def test_large_commit_does_not_lock_an_unrelated_table_whose_keys_lie_between_the_written_tables(
     monkeypatch: pytest.MonkeyPatch, records_max: int, is_older: bool

@@ -18,6 +18,7 @@ def pair():
         yield made
 
 
+@pytest.mark.slow
 def test_truncate_locks_all_its_sequences_with_one_request(pair, monkeypatch):
     owner, other = pair
     requests = set()

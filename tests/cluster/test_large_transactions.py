@@ -19,6 +19,8 @@ from txndb.sql.executor.context import ExecContext
 from txndb.txn.commit import committer, presplit, write_set
 from txndb.txn.commit.participants import Participants
 
+pytestmark = pytest.mark.slow
+
 LEVELS = ["SERIALIZABLE", "READ COMMITTED"]
 ROWS = 600
 LOAD = f"INSERT INTO big SELECT g, repeat('x', 500) FROM generate_series(1, {ROWS}) g"
@@ -92,7 +94,6 @@ def test_W2_lock_escalation_skips_keys_locked_by_other_transactions_and_tables_w
     assert world.node(2).memory.bytes == 0
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", LEVELS)
 @pytest.mark.parametrize("earlier", ["FOR SHARE", "FOR KEY SHARE", "FOR UPDATE"])
 def test_W2_rollback_to_a_savepoint_keeps_an_escalated_lock_that_covers_an_earlier_row_lock(level, earlier):
@@ -204,6 +205,7 @@ def test_M6_long_running_transaction_can_commit_writes_to_a_range_in_which_it_he
     assert world.at(3, "SELECT count(*) FROM heap") == [(100,)]
 
 
+@pytest.mark.quick
 def test_only_two_ranges_resolve_one_transaction_at_a_time():
     pacer = pacing.ResolvePacer()
     assert [pacer.try_turn(b"load", range_id, 0) for range_id in (1, 2, 3, 1)] == [True, True, False, True]
@@ -232,6 +234,7 @@ def world_with_meddling_trigger(children):
     return world
 
 
+@pytest.mark.quick
 def test_on_update_cascade_updates_a_child_row_once_although_a_trigger_changes_it():
     world = world_with_meddling_trigger(children=2)
     world.at(1, "UPDATE parent SET k = k - 1")

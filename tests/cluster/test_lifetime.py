@@ -1,5 +1,7 @@
 """A cluster goes on working when its counters pass their former limits, or wrap around."""
 
+import pytest
+
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.lifetime import lifetime_metrics
@@ -14,6 +16,7 @@ def begin_with(monkeypatch, counters):
     monkeypatch.setattr("txndb.sim.machine.process.FirstCounters", lambda: counters)
 
 
+@pytest.mark.slow
 def test_range_that_has_had_4095_replicas_replaces_a_dead_one(monkeypatch):
     begin_with(monkeypatch, AGED_COUNTERS)
     world = PlaceWorld(4, rebalance=False)

@@ -4,7 +4,6 @@ from unittest import mock
 
 import pytest
 
-from tests.support.breadth import only_in_gate
 from tests.support.cluster.clients import OK, POSTGRES_18, WAITS, Client
 from tests.support.cluster.lease_world import TABLES_RANGE, LeaseWorld, dispose_worlds, leased
 from txndb.cluster import node as cluster_node
@@ -13,6 +12,8 @@ from txndb.ranges.lock_epochs import FIRST_EPOCHS, NO_EPOCHS, make_token
 from txndb.ranges.lockitems import RUN_MIN
 from txndb.ranges.locks import LockTable
 from txndb.txn.locks import reporting
+
+pytestmark = pytest.mark.slow
 
 FREE_ROWS = "SELECT k FROM t WHERE k <= 4 ORDER BY k FOR UPDATE SKIP LOCKED"
 SPLIT = "ALTER TABLE t SPLIT AT VALUES (3)"
@@ -53,7 +54,6 @@ def free_rows(world):
     return [key for (key,) in world.at(3, FREE_ROWS)]
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
 @pytest.mark.parametrize("fault", ["restart", "pause", "isolate"])
 def test_open_transaction_keeps_its_locks_and_commits(world, level, fault):
@@ -77,14 +77,9 @@ def test_locks_survive_repeated_elections_with_their_modes(world):
     client.do("COMMIT")
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize(
     "delay_us",
-    only_in_gate(
-        range(0, 9000, 2000),
-        range(0, 9000, 1000),
-        reason="The gate kills the leader at every other one of these times.",
-    ),
+    range(0, 9000, 1000),
 )
 @pytest.mark.parametrize(
     "statements",
@@ -179,6 +174,7 @@ def test_ranges_leave_epoch_zero_after_an_upgrade():
     dispose_worlds()
 
 
+@pytest.mark.quick
 def test_merge_and_forced_recovery_revoke_all_tokens():
     right = FIRST_EPOCHS.revoking([9], generation=5)
     token = make_token(3, 7, 1, right.current)
@@ -296,7 +292,6 @@ def test_waiter_with_a_long_lock_timeout_survives_a_new_leader(world, event):
     assert (holder.send("ROLLBACK", within_s=5), waiter.outcome(5)) == (OK, OK), waiter.error
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("node", [2, 3])
 @pytest.mark.parametrize("delay_us", [0, 400])
 def test_leader_dies_during_a_split(world, node, delay_us):

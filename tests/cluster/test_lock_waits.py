@@ -14,6 +14,8 @@ from txndb.resources.limits import INTERNAL_LOCK_WAIT_US
 from txndb.sql.session.session import Session
 from txndb.sql.startup import open_maintenance_session
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def world() -> Iterator[LeaseWorld]:
@@ -43,11 +45,7 @@ def test_lock_timeout_applies_from_every_gateway(world: LeaseWorld) -> None:
     [
         ("SERIALIZABLE", "UPDATE t SET v = 0 WHERE k = 1"),
         ("READ COMMITTED", "ALTER TABLE t ADD w int"),
-        pytest.param(
-            "SERIALIZABLE",
-            "ALTER TABLE t ADD w int",
-            marks=pytest.mark.breadth(reason="The gate has each of these values in another combination."),
-        ),
+        ("SERIALIZABLE", "ALTER TABLE t ADD w int"),
     ],
 )
 def test_lock_wait_has_no_limit_by_default(world: LeaseWorld, level: str, statement: str) -> None:
@@ -125,6 +123,7 @@ def test_interrupted_cursor_fails_instead_of_appearing_exhausted(world: LeaseWor
         world.execute(reader, "FETCH ALL c")
 
 
+@pytest.mark.quick
 def test_interrupted_portal_fails_instead_of_appearing_exhausted(world: LeaseWorld) -> None:
     holder, reader = world.connect(1), world.connect(2)
     world.execute(holder, "BEGIN", "UPDATE t SET v = 11 WHERE k = 1")

@@ -5,6 +5,8 @@ import pytest
 from tests.support.cluster.clients import OK, POSTGRES_18, WAITS, Client
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 
+pytestmark = pytest.mark.slow
+
 JOB_COUNT = 300
 QUEUE = "SELECT id, state FROM jobs WHERE state <> 'done' ORDER BY id"
 TABLES = {
@@ -87,7 +89,6 @@ def test_fetch_waits_and_returns_the_newest_version_if_it_still_matches(table):
     assert locked_ids(world) == [1, 2, 4, 5]
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", ["READ COMMITTED", "SERIALIZABLE"])
 @pytest.mark.parametrize("limit", ["", "LIMIT 2"])
 def test_skip_locked_passes_the_rows_that_others_have_taken_since(level, limit):
@@ -189,6 +190,7 @@ def test_cursor_with_limit_does_not_see_later_writes_to_other_tables(query):
     assert worker.do("INSERT INTO ready VALUES (2)", "FETCH ALL c") == [(5,), (7,)]
 
 
+@pytest.mark.quick
 def test_serializable_cursor_skips_a_row_whose_place_in_the_order_has_changed():
     world = make_world()
     query = "SELECT id FROM jobs ORDER BY code + 0 LIMIT 3 FOR UPDATE SKIP LOCKED"

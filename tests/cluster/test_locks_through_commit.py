@@ -13,6 +13,8 @@ from txndb.ranges.lockitems import existence_key_of
 from txndb.txn.commit import write_set
 from txndb.txn.state import CommitProtocol
 
+pytestmark = pytest.mark.slow
+
 CLOSE = (
     "BEGIN",
     "SELECT FROM parent WHERE k = 1 FOR UPDATE",
@@ -129,6 +131,7 @@ def test_commit_that_locks_and_writes_a_parent_stays_parallel():
         assert state.protocol is CommitProtocol.PARALLEL
 
 
+@pytest.mark.quick
 def test_lock_beyond_the_end_of_its_rows_range_is_validated_instead():
     world = make_world()
     closer = Client(world, 2, *CLOSE, SMALL_WRITE)

@@ -16,6 +16,8 @@ from txndb.sim.clients import SimConnection
 from txndb.sim.machine.network import NetworkOptions
 from txndb.txn.commit import write_set
 
+pytestmark = pytest.mark.slow
+
 ROWS = 100
 
 
@@ -57,6 +59,7 @@ def wait_outcome_ttls(world: LeaseWorld, times: int) -> None:
         world.run(asyncio.sleep(ttl_us / 1e6), bound_s=ttl_us / 1e6 + 1)
 
 
+@pytest.mark.quick
 def test_K5_node_resuming_from_a_pause_does_not_abort_its_own_transactions() -> None:
     """A leaseholder aborts a transaction if it has not heard from the transaction's gateway for a while.
 

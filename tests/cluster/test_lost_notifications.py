@@ -9,6 +9,8 @@ from txndb.exceptions import OutcomeUnknownError
 from txndb.sql.session import notifications
 from txndb.testing.world import SimulatedCluster
 
+pytestmark = pytest.mark.slow
+
 MESSAGE = "terminating connection because notifications may have been lost: "
 
 
@@ -86,6 +88,7 @@ def test_listener_is_ended_if_notifications_were_not_retained(world, monkeypatch
     assert end_of(listener) == "node 2 was unreachable for too long"
 
 
+@pytest.mark.quick
 def test_listener_is_ended_if_unread_notifications_were_dropped(world, listener, monkeypatch):
     monkeypatch.setattr(notifications, "WAITING_MAX", 2)
     world.connect(3, autocommit=True).execute(

@@ -14,6 +14,8 @@ from txndb.ranges import api
 from txndb.sql.backup.history import read_recovered_us
 from txndb.sql.catalog.store import SYSTEM
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = (
     "CREATE TABLE whole (k int PRIMARY KEY, v int) PARTITION BY RANGE (k)",
     "CREATE TABLE intact PARTITION OF whole FOR VALUES FROM (100) TO (200)",
@@ -185,7 +187,6 @@ def test_ddl_that_was_committing_in_a_lost_range_does_not_block_startup_after_re
     world.assert_consistent()
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("is_anchor_lost", [True, False])
 @pytest.mark.parametrize("restarts", [False, True])
 def test_table_reports_possible_data_loss_if_a_commit_to_it_depended_on_a_lost_range(
@@ -225,6 +226,7 @@ def test_recovery_from_a_lost_range_cancels_an_unfinished_restore_job():
     assert status == "canceled"
 
 
+@pytest.mark.quick
 def test_recovery_refuses_to_recreate_a_lost_range_that_held_system_data():
     world = PlaceWorld(spare=1, rebalance=False)
     world.sql("ALTER RANGE default CONFIGURE ZONE USING num_replicas = 1")

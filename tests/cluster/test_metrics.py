@@ -9,6 +9,8 @@ from txndb.exceptions import TxndbError
 from txndb.primitives.histogram import Histogram
 from txndb.primitives.metric_labels import labeled, split_labels
 
+pytestmark = pytest.mark.slow
+
 UPDATE = "UPDATE t SET v = v + 1 WHERE k = 1"
 
 
@@ -41,6 +43,7 @@ def attempt(world, session, *statements):
     return codes
 
 
+@pytest.mark.quick
 def test_histogram_has_cumulative_buckets_that_include_their_upper_bounds():
     histogram = Histogram([700])
     histogram.observe(600)

@@ -42,6 +42,7 @@ async def _flat(batches):
     return [one async for batch in batches for one in zip(*batch, strict=True)]
 
 
+@pytest.mark.slow
 def test_multi_span_scan_returns_and_locks_the_same_keys_as_separate_scans(monkeypatch):
     world, rng = _world(), random.Random(1)
     monkeypatch.setattr(reading, "SCAN_PAGE_ROWS_MAX", 7)
@@ -76,6 +77,7 @@ def test_multi_span_scan_returns_and_locks_the_same_keys_as_separate_scans(monke
         assert world.run(read(spans, options, True)) == world.run(read(spans, options, False))
 
 
+@pytest.mark.slow
 def test_multi_span_scan_sends_one_request_per_range(monkeypatch):
     world, seen = _world(), []
     spans = [(key(start), key(start + 2)) for start in range(0, 300, 10)]
@@ -117,6 +119,7 @@ def test_a_long_scan_that_reads_ahead_survives_a_split(monkeypatch):
     assert world.run(scenario()) == [key(number) for number in range(0, 300, 2)]
 
 
+@pytest.mark.slow
 def test_the_default_of_an_added_column_is_not_sent_once_for_each_row(monkeypatch):
     world, sizes = LeaseWorld(), []
     world.at(1, "CREATE TABLE w (k int PRIMARY KEY, v int)")

@@ -1,5 +1,7 @@
 """After the id counter has wrapped around, new objects take only the oids that nothing uses (rule D13)."""
 
+import pytest
+
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.sql.aging import advance_ids
 from txndb.primitives.ids import make_timestamp
@@ -21,6 +23,7 @@ def end_epoch(world, epoch):
     world.run(advance_ids(world.node(1), epoch * EPOCH_IDS + OID_END))
 
 
+@pytest.mark.slow
 def test_oid_of_a_dropped_table_is_used_again_only_after_its_history_has_gone():
     world = LeaseWorld()
     first = create(world, 1, "dropped")
@@ -35,6 +38,7 @@ def test_oid_of_a_dropped_table_is_used_again_only_after_its_history_has_gone():
     assert world.at(3, "SELECT * FROM kept, early, late") == [(1, "kept", 1, "early", 1, "late")]
 
 
+@pytest.mark.slow
 def test_oids_rise_across_nodes_in_a_later_epoch_and_no_node_keeps_those_of_an_earlier_one():
     world = LeaseWorld()
     names = []

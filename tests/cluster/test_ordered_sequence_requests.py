@@ -7,6 +7,8 @@ import pytest
 from tests.support.cluster.ordered_sequences import NEXT, OrderedWorld
 from txndb.exceptions import TxndbError
 
+pytestmark = pytest.mark.slow
+
 INSERT = "INSERT INTO t (v) VALUES ($1) RETURNING id"
 
 
@@ -49,6 +51,7 @@ def test_statement_asks_for_exactly_the_values_of_its_rows(world, sql, count, re
     assert_drawn(world, count, requests_max)
 
 
+@pytest.mark.quick
 def test_copy_asks_once(world):
     async def copy(session):
         stream = (await session.execute("COPY t (v) FROM STDIN")).copy

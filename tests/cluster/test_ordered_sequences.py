@@ -12,6 +12,7 @@ from txndb.txn.coordinator import Transaction
 UNORDERED = "SET txndb.ordered_sequences = off"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "values"),
     [
@@ -25,6 +26,7 @@ def test_values_follow_one_another_on_all_nodes_unless_they_are_cached(options, 
     assert OrderedWorld(options).draw(1, 2, 3, 1) == values
 
 
+@pytest.mark.slow
 def test_sequences_are_ordered_by_default():
     world = OrderedWorld()
     world.at(1, "ALTER ROLE root RESET ALL")
@@ -48,6 +50,7 @@ def test_first_source_continues_its_own_block_only_if_that_is_the_latest():
     assert world.draw(1)[0] > later
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("canaries", "is_ordered"), [((), True), (("Y11",), False)])
 def test_paused_source_is_replaced_and_hands_out_no_old_value(canaries, is_ordered):
     world = OrderedWorld("", *canaries)
@@ -59,6 +62,7 @@ def test_paused_source_is_replaced_and_hands_out_no_old_value(canaries, is_order
     assert (world.draw(3)[0] > 66) == is_ordered
 
 
+@pytest.mark.slow
 def test_block_that_a_replaced_source_takes_for_other_sessions_serves_no_ordered_call():
     world = OrderedWorld()
     world.isolate(3)
@@ -69,6 +73,7 @@ def test_block_that_a_replaced_source_takes_for_other_sessions_serves_no_ordered
     assert world.draw(3) == [66]
 
 
+@pytest.mark.slow
 def test_callers_of_a_dead_source_wait_out_all_its_leases_together():
     world = OrderedWorld()
     all_three = "SELECT nextval('s'), nextval('a'), nextval('b')"
@@ -103,6 +108,7 @@ def test_graceful_stop_costs_neither_a_wait_nor_values():
     assert world.run(world.connect_later(2, NEXT), bound_s=0.2) == [(3,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("callers", "source"), [((2, 2, 3), 2), ((2, 3, 3), 3), ((1, 2, 3), 3)])
 def test_role_moves_after_a_minute_to_a_node_that_has_drawn_most_values(callers, source):
     world = OrderedWorld()
@@ -116,6 +122,7 @@ def test_role_moves_after_a_minute_to_a_node_that_has_drawn_most_values(callers,
     assert world.is_source(source)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "values"),
     [
@@ -148,6 +155,7 @@ def test_dump_reads_the_last_value_that_any_node_has_drawn():
         assert world.at(1, query) == [(3, True)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "copy",
     [
@@ -189,6 +197,7 @@ def test_malformed_and_unexpected_messages_are_ignored():
     assert world.draw(2, 3) == [2, 3]
 
 
+@pytest.mark.slow
 def test_stop_does_not_wait_for_a_resignation_whose_commit_has_lost_its_quorum(monkeypatch):
     """When all nodes are stopped together, the others may be gone just after the source has sent that commit."""
     world = OrderedWorld()

@@ -6,6 +6,8 @@ from tests.support.cluster.clients import OK, POSTGRES_18, WAITS, Client
 from tests.support.cluster.lease_world import dispose_worlds, leased
 from txndb.encoding.keys import table_prefix
 
+pytestmark = pytest.mark.slow
+
 BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED"
 KEYS = {
     "primary key": ("PRIMARY KEY (region, id)", "id"),

@@ -8,6 +8,7 @@ from tests.support.cluster.lease_world import LeaseWorld
 from txndb.exceptions import TxndbError
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
 @pytest.mark.parametrize(("statement_s", "code", "ended_s"), [(0, "25P04", 3.4), (2, "57014", 2)])
 def test_each_transaction_has_its_own_timeout_within_that_of_the_statement(end, statement_s, code, ended_s):

@@ -8,6 +8,8 @@ from txndb.cluster.quorum_recovery import QuorumRecovery
 from txndb.sql.catalog.store import NEXT_ID_KEY, ROWID_KEY, decode_counter
 from txndb.storage import mvcc
 
+pytestmark = pytest.mark.slow
+
 
 def delete_id_counter(world, key):
     async def lose():
@@ -29,6 +31,7 @@ def test_range_ids_are_not_reused_after_their_counter_is_lost(merged):
     world.assert_consistent()
 
 
+@pytest.mark.quick
 def test_node_ids_are_not_reused_after_their_counter_is_lost():
     world = PlaceWorld(spare=1)
     delete_id_counter(world, NEXT_NODE_KEY)

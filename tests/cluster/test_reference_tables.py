@@ -15,6 +15,8 @@ from txndb.sim.machine import process
 from txndb.sql.session.blocks import reference_tables
 from txndb.txn.routing import Sender
 
+pytestmark = pytest.mark.slow
+
 READ_COMMITTED = "BEGIN ISOLATION LEVEL READ COMMITTED"
 READ_ONLY = "BEGIN READ ONLY"
 both_levels = pytest.mark.parametrize("begin", ["BEGIN", READ_COMMITTED])
@@ -144,7 +146,6 @@ def test_a_child_cannot_commit_while_its_parent_is_being_deleted(begin):
     assert world.at(3, "TABLE lines") == []
 
 
-@pytest.mark.each_value_in_gate
 @both_levels
 @pytest.mark.parametrize("removal", ["DELETE FROM products", "UPDATE products SET id = 99"])
 def test_removing_a_key_does_not_deadlock_with_a_new_child_of_another(begin, removal):
@@ -249,6 +250,7 @@ def test_a_renewal_moves_the_timestamp_of_misses():
     world.execute(session, "COMMIT")
 
 
+@pytest.mark.quick
 def test_a_reader_may_write_after_a_younger_writer_at_read_committed():
     world, older, younger, _ = shop()
     world.execute(older, READ_COMMITTED, PRICE)

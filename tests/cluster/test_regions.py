@@ -71,6 +71,7 @@ ROUND_TRIPS = [
 """The gateway, the statements, and the milliseconds that they spend between regions."""
 
 
+@pytest.mark.slow
 def test_statements_take_the_expected_cross_region_round_trips():
     """Each statement must take exactly the expected cross-region time, also after the cluster has been idle.
 
@@ -95,6 +96,7 @@ def test_nextval_from_cached_sequence_values_adds_no_round_trip():
         assert cross_region_ms(world, session, insert) == 80
 
 
+@pytest.mark.slow
 def test_cluster_survives_losing_both_nodes_of_a_region():
     world = multi_region_cluster(nodes=6)
     for one in world.node(1).descriptors():

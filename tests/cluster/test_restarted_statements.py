@@ -4,6 +4,8 @@ import pytest
 
 from tests.support.cluster.lease_world import leased
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = (
     "CREATE SEQUENCE numbers",
     "CREATE TABLE log (id bigint DEFAULT nextval('numbers'), k int PRIMARY KEY)",
@@ -109,6 +111,7 @@ def test_id_that_a_trigger_draws_for_a_locked_row_is_drawn_anew_after_a_later_on
     assert world.finish(running).rows == [(4,)]
 
 
+@pytest.mark.quick
 def test_value_that_an_after_trigger_draws_is_drawn_anew_after_a_later_one():
     trigger = (
         "CREATE FUNCTION draw() RETURNS trigger LANGUAGE plpgsql "

@@ -12,6 +12,8 @@ from txndb.exceptions import reasons
 from txndb.exceptions.retry_causes import MESSAGES, RetryCause
 from txndb.primitives.metric_labels import labeled
 
+pytestmark = pytest.mark.slow
+
 UPDATE = "UPDATE t SET v = v + 1 WHERE k = 1"
 READ_COMMITTED = "BEGIN ISOLATION LEVEL READ COMMITTED"
 
@@ -91,11 +93,13 @@ def test_stopping_node(world, sql):
     assert_fails(world, client, sql, RetryCause.NODE_STOPPING)
 
 
+@pytest.mark.quick
 def test_function_raises_the_sqlstate(world):
     sql = "DO $$BEGIN RAISE 'mine' USING ERRCODE = '40001'; END$$"
     assert_fails(world, Client(world, 2, "BEGIN"), sql, RetryCause.OTHER, "mine")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("reason", "cause"),
     [
@@ -113,6 +117,7 @@ def test_reason_from_another_release_is_classified(reason, cause):
     assert (error.cause, error.detail) == (cause, f"Reason: {reason}.")
 
 
+@pytest.mark.quick
 def test_manual_lists_every_cause():
     page = (Path(__file__).parents[2] / "docs/reference/errors.md").read_text()
     assert [cause for cause in RetryCause if f"| `{cause}` |" not in page] == []

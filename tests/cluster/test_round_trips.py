@@ -13,6 +13,8 @@ from txndb.exceptions import TxndbError
 from txndb.ranges import api
 from txndb.txn.routing import Sender
 
+pytestmark = pytest.mark.slow
+
 READ_COMMITTED = "BEGIN ISOLATION LEVEL READ COMMITTED"
 both_levels = pytest.mark.parametrize("begin", ["BEGIN", READ_COMMITTED])
 
@@ -105,6 +107,7 @@ def test_pipeline_of_statements_on_primary_keys_needs_one_round_trip(begin, coun
     assert world.execute(session, "COMMIT", "SELECT sum(v) FROM parents") == [(30,)]
 
 
+@pytest.mark.quick
 def test_pipeline_that_skips_rows_releases_their_locks_together(count_rounds):
     world, session, _ = shop()
     world.execute(session, "BEGIN ISOLATION LEVEL READ COMMITTED")
@@ -182,7 +185,6 @@ def test_B7_blocked_pipeline_keeps_no_new_locks_on_rows_after_the_blocked_row(be
     assert world.execute(second, "COMMIT", "SELECT sum(v) FROM parents") == [(5,)]
 
 
-@pytest.mark.each_value_in_gate
 @both_levels
 @pytest.mark.parametrize(
     "sql",

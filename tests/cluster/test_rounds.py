@@ -11,6 +11,8 @@ from tests.support.cluster.lease_world import LeaseWorld
 from txndb.ranges import api
 from txndb.txn import rounds
 
+pytestmark = pytest.mark.slow
+
 TRANSFER = "BEGIN; UPDATE t SET v = v - 1 WHERE k = {}; UPDATE t SET v = v + 1 WHERE k = {}; COMMIT"
 LONG_ROUND_S = 20
 
@@ -88,6 +90,7 @@ def test_other_statements_neither_wait_nor_hurry(deferred, sql):
     assert deferred.prepared_count() == 2
 
 
+@pytest.mark.quick
 def test_change_stream_hurries_the_commit(deferred):
     state = deferred.leaders()[1].state
     span = state.descriptor.start, state.descriptor.end

@@ -7,6 +7,8 @@ from txndb.sql.statistics import sampling
 from txndb.storage import extent_map as extents
 from txndb.txn.reads.snapshots import SnapshotReads
 
+pytestmark = pytest.mark.slow
+
 ROWS = 40_000
 COLUMNS = {
     "k": "g",

@@ -12,6 +12,8 @@ from tests.support.cluster.lease_world import LeaseWorld
 from txndb.exceptions import QueryCanceledError, SqlError, TxndbError
 from txndb.sql.session.session import Session
 
+pytestmark = pytest.mark.slow
+
 T = TypeVar("T")
 GATEWAY = 2
 STEP_US = 20
@@ -98,6 +100,7 @@ def test_cancelled_setval_leaves_no_open_transaction(world: LeaseWorld) -> None:
     assert world.at(1, "SELECT setval('t_k_seq', 7)") == [(7,)]
 
 
+@pytest.mark.quick
 def test_cancel_while_nextval_reserves_values_ends_the_statement(world: LeaseWorld) -> None:
     """Regression test: a cancel request was lost if it arrived during the uninterruptible commit (rule M7) that
     reserves sequence values. Later cancel requests were then ignored as duplicates.

@@ -60,6 +60,7 @@ def test_which_delays_make_a_node_slow(delays_ms, core_share, is_slow):
     assert watch.is_slow == is_slow
 
 
+@pytest.mark.slow
 def test_starved_node_names_itself_and_gives_up_its_leases():
     world = LeaseWorld()
     world.at(2, "CREATE TABLE t (k int PRIMARY KEY)")
@@ -75,6 +76,7 @@ def test_starved_node_names_itself_and_gives_up_its_leases():
     world.run(world.connect(3).execute("INSERT INTO t VALUES (10)"), bound_s=0.2)
 
 
+@pytest.mark.slow
 def test_node_that_resumes_does_not_count_its_suspension_as_silence_of_its_peers():
     world = LeaseWorld()
     node = world.node(3)

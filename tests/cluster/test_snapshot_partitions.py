@@ -41,6 +41,7 @@ def read(world: LeaseWorld, node: int, statements: list[str]):
     return [row for sql in statements for row in world.at(node, sql)]
 
 
+@pytest.mark.slow
 def test_partitions_cover_each_row_once_after_splits_and_merges() -> None:
     world = PlaceWorld(range_merge_after=1_000_000)
     create(world)
@@ -53,6 +54,7 @@ def test_partitions_cover_each_row_once_after_splits_and_merges() -> None:
     assert read(world, 1, statements) == ROWS
 
 
+@pytest.mark.slow
 def test_protection_outlives_its_node_and_ends_after_the_hold() -> None:
     world = LeaseWorld()
     create(world)

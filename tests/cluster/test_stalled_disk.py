@@ -11,6 +11,8 @@ from txndb.sim.broken import without
 from txndb.sim.clients import SimConnection
 from txndb.sim.lasting import imitate_older_release
 
+pytestmark = pytest.mark.slow
+
 PROBATION_S = PROBATION_US / 1e6
 
 
@@ -102,6 +104,7 @@ def test_tasks_do_not_pile_up_behind_a_stalled_disk():
     assert len(world.node(1)._tasks) <= task_count + 2
 
 
+@pytest.mark.quick
 def test_suspended_process_does_not_blame_its_disk():
     world = cluster()
     stall(world, 1)

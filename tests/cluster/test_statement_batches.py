@@ -10,6 +10,8 @@ from tests.support.cluster.lease_world import LeaseWorld
 from txndb.exceptions import TxndbError
 from txndb.sql.session.shortcuts.batching.statement import BatchedStatement
 
+pytestmark = pytest.mark.slow
+
 GATEWAY = 2
 ADD = "UPDATE t SET v = v + 1 WHERE k = {} RETURNING v"
 INSERT = "INSERT INTO t (k, name, v, parent) VALUES ({}, '{}', {}, {}) RETURNING id"
@@ -227,6 +229,7 @@ def test_b4_statements_that_could_detect_sharing_a_transaction_are_not_batched(
     clients.together(statement, batches=0, batched=0)
 
 
+@pytest.mark.quick
 def test_k3_statements_from_aborted_batches_all_get_distinct_priorities_for_lock_conflicts(clients):
     clients.hold(ADD.format(1))
     tasks = []

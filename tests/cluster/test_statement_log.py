@@ -32,6 +32,7 @@ def logged(world):
     return [line for line in world.network.trace.story if " log_statement: " in line]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", LEVELS)
 def test_each_level_logs_its_statements_once(level):
     world = LeaseWorld()

@@ -6,7 +6,6 @@ from random import Random
 
 import pytest
 
-from tests.support.breadth import only_in_gate
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.exceptions import RetryError, TxndbError
 from txndb.sql import bridge
@@ -14,6 +13,8 @@ from txndb.sql.executor.by_key.access import LockedRow
 from txndb.sql.executor.by_key.run import KeyedRun
 from txndb.sql.executor.by_key.writes import KeyedWrites
 from txndb.txn.routing import Sender
+
+pytestmark = pytest.mark.slow
 
 LEASEHOLDER, OTHER_NODE = 1, 2
 SCHEMA = (
@@ -162,7 +163,6 @@ def outcomes(monkeypatch):
     return collected
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("gateway", [LEASEHOLDER, OTHER_NODE], ids=["local", "remote"])
 @pytest.mark.parametrize(("layout", "timeout"), [*((name, "0") for name in LAYOUTS), ("split", "1h")])
 def test_random_statements_give_the_replies_and_locks_of_the_general_executor(
@@ -205,17 +205,12 @@ def replies_under_snapshot_isolation(seed, layout, gateway, setting):
     return answers + [world.execute(connection, sql) for sql in CONTENTS]
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize(
     "gateway",
-    only_in_gate(
-        [OTHER_NODE], [LEASEHOLDER, OTHER_NODE], reason="The gate compares both gateways at SERIALIZABLE."
-    ),
+    [LEASEHOLDER, OTHER_NODE],
     ids=["local", "remote"],
 )
-@pytest.mark.parametrize(
-    "layout", only_in_gate(["split"], LAYOUTS, reason="The gate compares the other layouts at SERIALIZABLE.")
-)
+@pytest.mark.parametrize("layout", LAYOUTS)
 def test_random_writes_under_snapshot_isolation_meet_the_conflicts_of_the_general_executor(
     layout, gateway, outcomes
 ):
@@ -234,7 +229,6 @@ INSERT_CHILD = "INSERT INTO items (owner, id) VALUES ({}, 1)"
 REPLACE_OWNER = ("DELETE FROM owners WHERE id = 1", "INSERT INTO owners VALUES (1, '1')")
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("gateway", [LEASEHOLDER, OTHER_NODE], ids=["local", "remote"])
 @pytest.mark.parametrize(
     ("changes", "sql", "expected"),
@@ -285,7 +279,6 @@ def test_batched_statement_starts_again_if_another_changes_its_row_while_it_paus
     assert [world.finish(one).rows for one in running] == [[(4,)], [(3,)]]
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", ["READ COMMITTED", "SERIALIZABLE"])
 @pytest.mark.parametrize(
     ("gateway", "requests"), [(LEASEHOLDER, 0), (OTHER_NODE, 1)], ids=["local", "remote"]
@@ -328,7 +321,6 @@ def test_statement_that_waits_for_a_lock_sees_the_committed_row_and_obeys_its_ti
     assert world.finish(waiting).rows == [("xxx",)]
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("timeout_s", [0.2, 0.8], ids=["short", "longer than a batch"])
 @pytest.mark.parametrize("begin", ["SELECT", "BEGIN ISOLATION LEVEL READ COMMITTED"])
 def test_waiting_statement_ends_at_its_transaction_timeout(begin, timeout_s):
@@ -344,7 +336,6 @@ def test_waiting_statement_ends_at_its_transaction_timeout(begin, timeout_s):
     assert world.execute(holder, "COMMIT", "SELECT note FROM owners WHERE id = 1") == [("xx",)]
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
 @pytest.mark.parametrize(
     ("changes", "expected"),
@@ -483,6 +474,7 @@ def test_pipeline_after_an_uncommitted_foreign_key_locks_the_referenced_key():
         world.at(OTHER_NODE, "SET lock_timeout = 100", "UPDATE owners SET name = 'other' WHERE id = 2")
 
 
+@pytest.mark.quick
 def test_pipeline_with_an_unusual_execution_runs_one_by_one():
     world, connection = connect("one range", LEASEHOLDER)
     insert = "INSERT INTO owners SELECT $1::int LIMIT $2::int ON CONFLICT DO NOTHING"

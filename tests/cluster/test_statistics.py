@@ -10,6 +10,8 @@ from txndb.exceptions import SnapshotTooOldError, TxndbError
 from txndb.resources.scheduler import Scheduler
 from txndb.sql.statistics import service
 
+pytestmark = pytest.mark.slow
+
 FILL = "INSERT INTO t SELECT g, g % 5 FROM generate_series({}, {}) g"
 
 
@@ -123,6 +125,7 @@ def test_a_restored_table_is_analyzed(world):
     assert counters(world, 2, "n_live_tup, autoanalyze_count") == (100, 1)
 
 
+@pytest.mark.quick
 def test_pg_stat_statements_sums_the_counters_of_all_nodes(world):
     listed = (
         "SELECT query, calls, rows FROM pg_stat_statements WHERE query LIKE 'SELECT v%' OR query LIKE '<%'"

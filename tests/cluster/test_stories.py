@@ -44,6 +44,8 @@ from txndb.sim.machine.host import QueryResult, SimHost
 from txndb.sim.machine.network import NetworkOptions
 from txndb.sql.session.session import Session
 
+pytestmark = pytest.mark.slow
+
 
 class Story:
     """Runs the commands of one golden script against a simulated cluster, and holds the script's SQL sessions."""

@@ -10,6 +10,8 @@ from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
 from txndb.exceptions import RetryError, TxndbError
 from txndb.sim.clients import SimConnection
 
+pytestmark = pytest.mark.slow
+
 TEMPORARY_TABLES = "SELECT relname FROM pg_class WHERE relpersistence = 't' AND relkind = 'r'"
 
 
@@ -70,6 +72,7 @@ def test_ddl_on_another_node_sees_the_temporary_objects_that_depend_on_its_table
     world.execute(other, "ROLLBACK", "BEGIN", "DROP TABLE t", "COMMIT")
 
 
+@pytest.mark.quick
 def test_uncommitted_drop_fails_if_a_temporary_view_of_its_table_appears_on_another_node() -> None:
     world = leased()
     owner, other = world.connect(1), world.connect(2)

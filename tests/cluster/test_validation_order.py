@@ -10,7 +10,7 @@ from txndb.resources.limits import DEADLOCK_TIMEOUT_US
 from txndb.txn.commit.participants import Participants
 
 
-@pytest.mark.each_value_in_gate
+@pytest.mark.slow
 @pytest.mark.parametrize("clause", ["FOR UPDATE", "FOR SHARE"])
 @pytest.mark.parametrize(("lead_ms", "commits"), [(20, False), (150, True)])
 def test_m4_next_holder_of_a_lock_sees_the_commit_of_a_holder_that_it_wounded(clause, lead_ms, commits):

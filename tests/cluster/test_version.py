@@ -50,6 +50,7 @@ def test_new_cluster_starts_at_the_binary_version_of_its_first_node() -> None:
     assert in_use(releases(NEW, NEW, NEW)) == [NEW] * 3
 
 
+@pytest.mark.slow
 def test_cluster_version_rises_when_the_last_node_is_upgraded() -> None:
     world = releases(OLD, OLD, OLD)
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)")
@@ -65,6 +66,7 @@ def test_cluster_version_rises_when_the_last_node_is_upgraded() -> None:
     assert in_use(world) == [NEW] * 3
 
 
+@pytest.mark.slow
 def test_nodes_can_be_downgraded_until_the_cluster_version_rises() -> None:
     world = releases(OLD, OLD, OLD)
     for number, binary_version in ((1, NEW), (2, NEW), (1, OLD), (2, OLD)):
@@ -74,6 +76,7 @@ def test_nodes_can_be_downgraded_until_the_cluster_version_rises() -> None:
     assert in_use(world) == [OLD] * 3
 
 
+@pytest.mark.slow
 def test_stopped_node_keeps_the_cluster_version_from_rising() -> None:
     world = releases(OLD, OLD, OLD)
     world.hosts[2].kill()
@@ -141,6 +144,7 @@ def stopped_at_an_old_version() -> LeaseWorld:
     return world
 
 
+@pytest.mark.slow
 def test_old_cluster_serves_at_the_previous_version_while_a_member_is_missing() -> None:
     world = stopped_at_an_old_version()
     for host in world.hosts[:2]:
@@ -154,6 +158,7 @@ def test_old_cluster_serves_at_the_previous_version_while_a_member_is_missing() 
     assert in_use(world) == [NEW] * 3
 
 
+@pytest.mark.slow
 def test_old_cluster_cannot_be_held_for_a_rollback() -> None:
     world = stopped_at_an_old_version()
     world.hosts[0].binary_version = OLD

@@ -17,6 +17,8 @@ from txndb.sql.session.api import Notice
 from txndb.sql.session.session import Session
 from txndb.sql.session.shared.registry import Sessions
 
+pytestmark = pytest.mark.slow
+
 READ = "SELECT v FROM t WHERE k = 1"
 WRITE = "UPDATE t SET v = 5 WHERE k = 1"
 READ_TEXT = "SELECT v FROM t WHERE k = $1"
@@ -72,7 +74,6 @@ def test_statement_gets_one_notice_after_a_second_of_waiting_for_an_idle_transac
         assert not notices
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("statement", ["ALTER TABLE t ADD w INT", "CREATE INDEX ON t (v)", "BEGIN; LOCK t"])
 @pytest.mark.parametrize("last", ["SELECT", "SELECT pg_sleep(9)"])
 def test_request_for_a_metadata_lock_is_told_of_its_idle_or_busy_blocker(statement: str, last: str) -> None:
@@ -200,7 +201,6 @@ def test_contention_table_is_limited_in_size_and_age(
     assert world.at(1, summary) == [(0, None)]
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("timeout_ms", [1500, 2000])
 @pytest.mark.parametrize("locking", [WRITE, "SELECT pg_advisory_xact_lock(1)"])
 def test_short_lock_timeout_names_the_idle_transaction_in_its_error(locking, timeout_ms):
@@ -277,6 +277,7 @@ def test_calls_of_pg_blocking_pids_share_a_survey_only_within_a_statement(survey
     assert world.at(1, blocked) == []
 
 
+@pytest.mark.quick
 def test_loop_that_polls_pg_blocking_pids_sees_a_new_wait():
     world = leased()
     waiter = world.connect(3)

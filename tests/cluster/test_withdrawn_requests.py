@@ -6,6 +6,8 @@ from tests.support.cluster.clients import OK, POSTGRES_18, WAITS, Client
 from tests.support.cluster.lease_world import dispose_worlds, leased
 from txndb.ranges import api
 
+pytestmark = pytest.mark.slow
+
 LEVELS = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
 FREE_ROWS = "SELECT k FROM t ORDER BY k FOR UPDATE SKIP LOCKED"
 TIMEOUT = "SET LOCAL statement_timeout = 200"
@@ -33,7 +35,6 @@ def cancel_behind_holder(world, level, statement, *earlier):
     return holder, waiter
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", LEVELS)
 @pytest.mark.parametrize(
     "statement", ["UPDATE t SET v = 0 WHERE k = 2", "SELECT FROM t WHERE k = 2 FOR SHARE", LOCK_TABLE]
@@ -45,7 +46,6 @@ def test_canceled_request_leaves_the_queue_before_the_rollback(world, level, sta
     waiter.do("ROLLBACK TO s", "UPDATE t SET v = 21 WHERE k = 2", "COMMIT")
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", ["READ COMMITTED", "SERIALIZABLE"])
 @pytest.mark.parametrize("statement", ["DELETE FROM t WHERE k = 2", "DELETE FROM t WHERE k >= 2"])
 @pytest.mark.parametrize("splits", [False, True], ids=["one range", "split"])
@@ -105,6 +105,7 @@ def test_request_that_waits_for_a_prepared_writer_is_withdrawn(world):
     assert (writer.outcome(), free_rows(world)) == (OK, [1, 2, 3, 4])
 
 
+@pytest.mark.quick
 def test_rollback_succeeds_although_the_range_is_unavailable(world):
     waiter = Client(world, 2, "BEGIN", "SELECT FROM t WHERE k = 0", "SAVEPOINT s", TIMEOUT)
     world.isolate(2)

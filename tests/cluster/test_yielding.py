@@ -15,6 +15,8 @@ from txndb.exceptions import LockTimeoutError, RetryError, SqlError
 from txndb.sim.clients import SimConnection
 from txndb.txn.locks import yielding
 
+pytestmark = pytest.mark.slow
+
 DELAY = "SET txndb.reader_yield_after = '100ms'"
 READ_A = "SELECT v FROM a WHERE k = 1"
 READ_B = "SELECT v FROM b WHERE k = 1"
@@ -170,6 +172,7 @@ def test_reader_that_yields_its_locks_while_waiting_for_an_advisory_lock_does_no
     assert world.at(1, "SELECT pg_try_advisory_lock(1)") == [(True,)]
 
 
+@pytest.mark.quick
 def test_lock_holder_that_has_written_in_another_range_is_wounded_without_delay() -> None:
     world = two_tables()
     writer = session(world, 3, "SET deadlock_timeout = '1ms'", "BEGIN")

@@ -17,6 +17,8 @@ from txndb.sql.catalog.activity import StatementFilter, StatementKey, query_id_o
 from txndb.sql.session.shared.statement_stats import KINDS_MAX, Statements
 from txndb.sql.session.shared.statement_usage import Usage, Workload
 
+pytestmark = pytest.mark.slow
+
 HOUR_US = 3600 * 10**6
 
 
@@ -35,6 +37,7 @@ def lock_wait_of(world, search):
     return world.text("statements", search=search).partition(" / ")[2].split(" | ")[8]
 
 
+@pytest.mark.quick
 def test_ring_keeps_its_newest_pages_within_its_budget():
     ring, files = new_ring(), MemoryFiles()
     noise = random.Random(1).randbytes(PAGE_BYTES_MAX)
@@ -49,6 +52,7 @@ def test_ring_keeps_its_newest_pages_within_its_budget():
     assert list(restarted.pages(30, 40)) == [[b"3", b"late"]]
 
 
+@pytest.mark.quick
 def test_history_has_the_documented_budget_and_reaches_back_a_week():
     assert sum(layout.slots for layout in (*SAMPLE_LAYOUTS.values(), *WORKLOAD_LAYOUTS, PLAN_LAYOUT)) == 139
     for layout in (SAMPLE_LAYOUTS[HOUR_US], WORKLOAD_LAYOUTS[-1], PLAN_LAYOUT):
@@ -189,7 +193,6 @@ def test_long_charts_have_every_point_after_more_than_a_turn_of_the_rings():
         assert world.lines("Statements", window=window, by="node")["node 9"] == ["2"] * points
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("isolation", ["SERIALIZABLE", "READ COMMITTED"])
 @pytest.mark.parametrize("migration", ["ALTER TABLE t ADD COLUMN w int", "TRUNCATE t"])
 def test_blocked_migration_shows_its_blocker_and_counts_as_a_lock_wait(migration, isolation):
@@ -234,6 +237,7 @@ def test_wide_query_keeps_its_whole_text_and_its_plan_across_a_restart():
     assert re.search(expected, page) and "secret" not in page
 
 
+@pytest.mark.quick
 def test_only_a_few_long_statements_keep_their_plans_in_memory():
     statements = Statements(10**9)
     for number in range(100):

@@ -21,6 +21,8 @@ from txndb.sql.explain import describe
 from txndb.sql.plan import physical
 from txndb.sql.session.shared.statement_stats import BOUNDS_US
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _dispose_worlds():
@@ -47,6 +49,7 @@ def test_console_charts_merge_all_nodes_histograms_and_keep_past_samples_from_a_
     assert len(world.lines("Statements", window="1h")["all nodes"]) == 120
 
 
+@pytest.mark.quick
 def test_console_retains_enough_metric_samples_for_a_one_hour_chart():
     now_us = 10**15 + 29_000_000
     page_us, slots = SAMPLE_LAYOUTS[SAMPLE_US]
@@ -230,6 +233,7 @@ def test_overview_counts_only_the_nodes_with_connections_and_ranges_have_distinc
     assert "1 | / |" in ranges and "2 | start of the tables |" in ranges
 
 
+@pytest.mark.quick
 def test_only_long_statements_are_folded_with_or_without_a_plan():
     for plan in (None, (1, "Result")):
         assert "folded" not in _with_plan(StatementKey(0, 0, "SELECT $1"), plan)
@@ -264,6 +268,7 @@ def test_sessions_page_shows_how_far_an_index_build_is():
     world.finish(building)
 
 
+@pytest.mark.quick
 def test_dropped_database_is_named_as_such():
     world = ConsoleWorld(ranges=1, rebalance=False)
     world.node(1).sql.services.statements.count(0, 4711, "TABLE gone", None, 1, failed=False)

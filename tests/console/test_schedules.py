@@ -10,6 +10,8 @@ from tests.support.console import ConsoleWorld
 from txndb.primitives.metric_labels import labeled
 from txndb.sql.jobs import records, schedules
 
+pytestmark = pytest.mark.slow
+
 CREATE = "CREATE SCHEDULE {} FOR BACKUP TABLE {} INTO '{}' RECURRING '{}' FULL BACKUP ALWAYS"
 
 
@@ -31,6 +33,7 @@ def wait_for_page(world, pattern):
     world.until(lambda: re.search(pattern, world.text("jobs")), step_s=0.5)
 
 
+@pytest.mark.quick
 def test_schedule_is_shown_as_active_then_failing_then_paused(world):
     world.at(1, "CREATE TABLE u (k int)", CREATE.format('"<b>"', "u", "b", 2))
     assert (

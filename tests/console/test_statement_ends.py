@@ -7,6 +7,8 @@ import pytest
 from tests.support.console import ConsoleWorld
 from txndb.exceptions import TxndbError
 
+pytestmark = pytest.mark.slow
+
 SLOW_ROWS = "SELECT g, CASE WHEN g = 20000 THEN pg_sleep(6) END FROM generate_series(1, 20000) g"
 LATE_ERROR = "SELECT g, 1 / (19000 - g) FROM generate_series(1, 20000) g"
 
@@ -83,6 +85,7 @@ def test_error_after_the_first_rows_counts_as_a_failure(usage_of, client):
     assert (usage.calls, usage.failures) == (1, 1)
 
 
+@pytest.mark.quick
 def test_portal_that_is_not_read_to_its_end_counts_when_it_is_closed(usage_of):
     usage = usage_of(fetching(LATE_ERROR, fetches_max=2))
     assert (usage.calls, usage.failures, usage.rows) == (1, 0, 2000)

@@ -13,7 +13,7 @@ from txndb.sim.recording import recorded
 from txndb.sim.run import NODE_PARTS, Request, run_options
 
 
-@pytest.mark.breadth(reason="It runs a long simulation twice, for a page that only developers see.")
+@pytest.mark.slow
 def test_timeline_shows_why_statements_were_slow_and_recording_does_not_alter_the_simulation():
     options = Request("crash,net,disk,clock", "bank", 3, 5.0).options(2)
     with recorded() as timeline:
@@ -44,6 +44,7 @@ def test_sql_text_cannot_inject_html_into_the_timeline_page():
     assert json.loads(re.findall(r'id="run">(.*?)</script>', page)[0])["statements"][0]["text"] == hostile
 
 
+@pytest.mark.slow
 def test_commits_over_the_wire_protocol_have_their_steps():
     with recorded() as timeline:
         run_options(Scene("cycle", clients=1, seconds=1.0, wire_share=1.0).options(1), NODE_PARTS)

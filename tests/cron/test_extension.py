@@ -11,6 +11,8 @@ from txndb.sql.ddl.objects import extension_scripts
 from txndb.sql.parse import parse
 from txndb.testing.world import SimulatedCluster
 
+pytestmark = pytest.mark.slow
+
 LOGGING_JOB = "SELECT cron.schedule('j', '2 seconds', 'INSERT INTO log VALUES (current_user)')"
 
 
@@ -81,6 +83,7 @@ def test_grants_on_the_tables_give_no_way_to_run_as_another_role():
     assert sqlstate_of(world, AS_ALICE, trigger) == "0A000"
 
 
+@pytest.mark.quick
 def test_foreign_key_cannot_make_the_extension_fire_the_triggers_of_a_user():
     world = cluster_with_cron()
     world.at(

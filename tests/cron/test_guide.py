@@ -12,6 +12,8 @@ from tests.support.sql.dumps import Client
 from txndb.sql.parse import parse
 from txndb.tools.localcluster import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 GUIDE = Path(__file__).parents[2] / "docs/guides/cron.md"
 FIRST_EXAMPLE, EXPIRY, PARTITIONS = re.findall(r"```sql\n(.*?)```", GUIDE.read_text("utf-8"), re.DOTALL)
 
@@ -23,6 +25,7 @@ def cluster_with(recipe):
     return world
 
 
+@pytest.mark.quick
 def test_guard_lets_a_migration_run_in_a_second_database():
     (guard,) = re.findall(r"^    DO .*?END \$\$;", GUIDE.read_text("utf-8"), re.DOTALL | re.MULTILINE)
     world = LeaseWorld(started=1, machines=1)

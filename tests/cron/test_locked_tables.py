@@ -11,6 +11,8 @@ from txndb.sql.job_types import cron_scheduler
 from txndb.sql.job_types.cron_job import RunStarter
 from txndb.sql.jobs.cron_backlog import Backlog
 
+pytestmark = pytest.mark.slow
+
 LOGGING = "'INSERT INTO log VALUES (pg_backend_pid())'"
 OBSTACLES = (
     "SELECT * FROM cron.job_run_details",
@@ -56,11 +58,7 @@ def assert_history_is_complete(world):
     [
         ("SERIALIZABLE", 3),
         ("REPEATABLE READ", 1),
-        pytest.param(
-            "READ COMMITTED",
-            1,
-            marks=pytest.mark.breadth(reason="The gate has the same obstacles at the other two levels."),
-        ),
+        ("READ COMMITTED", 1),
     ],
 )
 def test_open_transaction_stops_no_job_and_is_not_aborted(level, nodes):
@@ -150,6 +148,7 @@ def test_backlog_is_bounded_survives_a_restart_and_goes_with_the_extension(monke
     assert world.run(backlog.is_empty(world.node(1).sql.services.kv.snapshot()))
 
 
+@pytest.mark.quick
 def test_runs_wait_while_a_node_of_the_previous_release_would_not_see_the_backlog():
     world = LeaseWorld(started=1, machines=1, binary_version=PREVIOUS_VERSION)
     world.at(1, "CREATE EXTENSION pg_cron", "CREATE TABLE log (note text)")

@@ -12,6 +12,8 @@ from txndb.sim.world import World
 from txndb.sql.job_types import cron_tables
 from txndb.sql.job_types.cron_scheduler import RUNNING_MAX, CronScheduler
 
+pytestmark = pytest.mark.slow
+
 ENDLESS = """CREATE PROCEDURE endless() LANGUAGE plpgsql AS $$ BEGIN LOOP
     INSERT INTO log VALUES (pg_backend_pid()); COMMIT; PERFORM pg_sleep(0.5);
 END LOOP; END $$"""
@@ -184,15 +186,12 @@ def test_idle_scheduler_does_the_same_work_for_a_thousand_jobs_as_for_twenty():
     assert 0 < totals[1] < 1.5 * totals[0], totals
 
 
-FURTHER_FAULTS = pytest.mark.breadth(reason="The gate makes the same check with the scene's own faults.")
-
-
 @pytest.mark.parametrize(
     ("seed", "faults"),
     [
         (1, ()),
-        pytest.param(2, ("isolate", "kill_leader"), marks=FURTHER_FAULTS),
-        pytest.param(3, ("halves", "power", "pause", "split", "transfer", "restart"), marks=FURTHER_FAULTS),
+        (2, ("isolate", "kill_leader")),
+        (3, ("halves", "power", "pause", "split", "transfer", "restart")),
     ],
     ids=["its own", "leaders", "many"],
 )
@@ -202,6 +201,7 @@ def test_runs_follow_each_other_under_faults(seed, faults):
     assert world.trace.counts["cron_run_failed"]
 
 
+@pytest.mark.quick
 def test_checker_rejects_overlapping_repeated_and_incomplete_runs():
     def problems(status, *steps):
         return problems_in({1: status, 2: "failed"}, [(*step, "cron_owner") for step in steps])

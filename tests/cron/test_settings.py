@@ -13,6 +13,7 @@ def restart_with(world, *settings):
     world.restart(1)
 
 
+@pytest.mark.slow
 def test_node_starts_no_job_while_launching_is_off():
     world = cluster_with_cron()
     restart_with(world, "cron.launch_active_jobs=false")
@@ -24,6 +25,7 @@ def test_node_starts_no_job_while_launching_is_off():
     assert next_outcome(world) == ("succeeded", "1 row")
 
 
+@pytest.mark.slow
 def test_time_zone_applies_to_existing_jobs_to_new_ones_and_after_a_run():
     world = cluster_with_cron()
     world.at(1, "SELECT cron.schedule('0 3 * * *', 'SELECT 1')")

@@ -14,6 +14,8 @@ import pytest
 from tests.support.terminal import Terminal
 from txndb.tools.localcluster import free_port
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 BLOCK = re.compile(r"^```(\w+)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 

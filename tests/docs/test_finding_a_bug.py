@@ -8,6 +8,8 @@ import pytest
 
 from tests.support.client.pytest_run import run_pytest
 
+pytestmark = pytest.mark.slow
+
 
 def python_blocks(page):
     text = (Path(__file__).parents[2] / "docs" / page).read_text()
@@ -49,7 +51,7 @@ def test_tutorial_step_has_the_described_result(tmp_path, step):
     assert_prints(tmp_path, *TUTORIAL_STEPS[step])
 
 
-@pytest.mark.breadth(reason="The gate runs the first two of these seeds.")
+@pytest.mark.long(reason="Another test runs the first two of these seeds.")
 def test_fixed_test_of_the_tutorial_passes_with_all_its_seeds(tmp_path):
     assert_prints(tmp_path, FIXED, ["1 passed in"])
 
@@ -60,7 +62,6 @@ def copy_shop(project, directory, monkeypatch):
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "shop.settings" if project == "django_shop" else "")
 
 
-@pytest.mark.breadth(reason="The gate explores web applications in other tests.")
 @pytest.mark.parametrize("project", WEB_TESTS)
 def test_guide_finds_the_race_in_a_web_application(tmp_path, monkeypatch, project):
     copy_shop(project, tmp_path, monkeypatch)
@@ -68,7 +69,7 @@ def test_guide_finds_the_race_in_a_web_application(tmp_path, monkeypatch, projec
     assert_prints(tmp_path, tests, ["the invariant failed", "SELECT id, stock FROM"])
 
 
-@pytest.mark.breadth(reason="The gate finds the bug in the same applications.")
+@pytest.mark.long(reason="Other tests explore the same application.")
 @pytest.mark.parametrize("fixture", ["txndb_world", "txndb_cluster"])
 def test_corrected_django_application_passes_twice_in_one_process(tmp_path, monkeypatch, fixture):
     copy_shop("django_shop", tmp_path, monkeypatch)

@@ -53,6 +53,7 @@ def run_txndb(arguments):
     return result.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("guide", SQL_GUIDES)
 def test_sql_examples_print_the_documented_output(guide):
     examples = examples_of(guide, "sql")
@@ -64,6 +65,7 @@ def test_sql_examples_print_the_documented_output(guide):
         assert_matches(output, documented)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("guide", ["python", "retries"])
 def test_python_examples_print_the_documented_output(guide, capsys):
     names = {}

@@ -31,10 +31,10 @@ from txndb.cluster.policy import Policy
 from txndb.releases.versions import BINARY_VERSION, RELEASE
 from txndb.tools.localcluster import HOST, LocalCluster, free_port, wait_replicated
 
+pytestmark = pytest.mark.slow
+
 BLOCK = re.compile(r"^```\w+\n(.*?)^```", re.MULTILINE | re.DOTALL)
 SEARCH_PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin"
-
-breadth = pytest.mark.breadth(reason="The gate tests these commands and options without the guides.")
 
 
 def needs(program):
@@ -117,6 +117,7 @@ def test_cron_guide_schedules_and_unschedules_a_job(one):
     assert rows(one, "TABLE cron.job") == []
 
 
+@pytest.mark.quick
 def test_overload_guide_gives_roles_a_weight_and_a_limit(one):
     one.execute("CREATE USER checkout; CREATE USER reports")
     one.execute(example("overload"))
@@ -127,13 +128,13 @@ def test_overload_guide_gives_roles_a_weight_and_a_limit(one):
     assert rows(one, "SHOW txndb.cpu_weight") == [("100",)]
 
 
+@pytest.mark.quick
 def test_sizing_guide_reports_the_size_of_the_data(one):
     one.execute("CREATE TABLE events AS SELECT repeat(md5(k::text), 16) FROM generate_series(1, 1000) k")
     [(size,)] = rows(one, example("sizing"))
     assert size.endswith(" kB") and 400 < int(size.split()[0]) < 1000
 
 
-@pytest.mark.breadth(reason="The gate tests zones without the guide.")
 def test_placement_guide_moves_replicas_and_the_lease():
     localities = ["region=us,zone=a", *(f"region=eu,zone={zone}" for zone in "edcba")]
     world = LeaseWorld(started=6, machines=6, localities=localities, policy=Policy())
@@ -153,7 +154,6 @@ def test_monitoring_guide_reads_health_and_metrics(cluster_terminal):
 
 
 @pytest.mark.process
-@breadth
 def test_backup_guide_restores_a_database_under_a_new_name(cluster_terminal, tmp_path):
     full, incremental, restore = statements("backup", {"/var/backups/txndb": tmp_path})
     query(node_url(cluster_terminal), "CREATE DATABASE shop")
@@ -165,7 +165,6 @@ def test_backup_guide_restores_a_database_under_a_new_name(cluster_terminal, tmp
 
 
 @pytest.mark.process
-@breadth
 def test_operating_guide_replaces_a_node(cluster_terminal):
     output = cluster_terminal.run_block("sh", example("operating", cluster_terminal.ports))
     assert "decommissioned" in output
@@ -181,7 +180,6 @@ def test_configuration_guide_sets_a_limit_and_a_default(terminal):
 
 
 @pytest.mark.process
-@breadth
 @needs("curl")
 def test_upgrade_guide_holds_the_cluster_version_until_it_is_finalized(terminal):
     """A node that is held from its first start stands in for the old release, which `test_upgrade.py` runs."""
@@ -223,7 +221,6 @@ def test_encryption_guide_leaves_no_plain_text_on_the_disk(tmp_path):
 
 
 @pytest.mark.process
-@breadth
 @needs("haproxy")
 def test_security_guide_sets_up_a_cluster_that_the_load_balancing_guide_reaches(terminal, tmp_path):
     hosts = {f"10.0.0.{number}": f"127.0.0.{number}" for number in (1, 2, 3)}
@@ -273,7 +270,6 @@ def test_kubernetes_guide_makes_the_secret_that_the_manifest_mounts(tmp_path):
 
 
 @pytest.mark.process
-@breadth
 def test_installation_guide_installs_into_the_new_environment(tmp_path):
     stand_in = 'pip() { echo "pip $* into $VIRTUAL_ENV"; }'
     output = run_script(f"{stand_in}\n{example('install')}", tmp_path)
@@ -282,6 +278,7 @@ def test_installation_guide_installs_into_the_new_environment(tmp_path):
     assert f"txndb, version {RELEASE}" in output
 
 
+@pytest.mark.quick
 @needs("chronyd")
 def test_clock_guide_has_a_valid_configuration_of_chrony(tmp_path):
     """With `-p`, chronyd only parses and prints the file. `test_chrony.py` reads the reports of a running one."""

@@ -44,6 +44,7 @@ def test_the_recipe_for_a_wrong_delete(one):
     assert rows(one, "TABLE parcels") == [(1, 1), (2, 2), (3, None)]
 
 
+@pytest.mark.slow
 def test_the_recipe_for_a_wrong_update_keeps_later_changes(one):
     one.execute(SHOP + "; INSERT INTO orders (customer, net) VALUES (1, 7), (1, 8)")
     [(before,)] = rows(one, "SELECT clock_timestamp()")

@@ -19,6 +19,7 @@ def test_generated_page_matches_its_golden_file(name):
     check_golden_file(path, text)
 
 
+@pytest.mark.slow
 def test_every_metric_is_described_and_every_description_has_a_metric():
     sources = (path for path in (ROOT / "txndb").rglob("*.py") if path.name != "metrics.py")
     text = "".join(path.read_text("utf-8") for path in sources)

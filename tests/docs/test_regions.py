@@ -105,6 +105,7 @@ def test_transaction_with_a_foreign_key_takes_the_documented_round_trips():
     assert 0 <= duration_ms(world, session, "COMMIT") - formula_ms(validating) < LOCAL_MS
 
 
+@pytest.mark.slow
 def test_django_shop_gets_homes_from_one_migration(tmp_path):
     pytest.importorskip("django")
     models, migration, usage = PYTHON_BLOCKS

@@ -13,6 +13,8 @@ from sqlalchemy import Engine
 from tests.support.waiting import wait_until
 from txndb.tools.localcluster import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 GUIDE = Path(__file__).parents[2] / "docs/guides/scaling.md"
 BLOCK = re.compile(r"^```(\w+)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 PLACES = "SELECT DISTINCT tablespace FROM pg_indexes WHERE schemaname = 'public' ORDER BY 1"

@@ -17,7 +17,7 @@ from tests.support.waiting import wait_until
 from txndb.tools.keyring import Keyring
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 
 def examples(page, heading):

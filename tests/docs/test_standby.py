@@ -8,6 +8,8 @@ import pytest
 from tests.support.cluster.lease_world import dispose_worlds
 from tests.support.second_site import SecondSite, bank
 
+pytestmark = pytest.mark.slow
+
 GUIDE = Path(__file__).parents[2] / "docs/guides/standby.md"
 VALUES = "SELECT array_agg(v ORDER BY k)::text FROM t"
 

@@ -14,6 +14,8 @@ from hypothesis import strategies as st
 from txndb.encoding import keys
 from txndb.encoding.locations import IndexLocation
 
+pytestmark = pytest.mark.slow
+
 VALUES: dict[str, st.SearchStrategy[Any]] = {
     "bool": st.booleans(),
     "int": st.integers(keys.INT_MIN, keys.INT_MAX)
@@ -103,6 +105,7 @@ def test_key_of_leading_columns_is_a_prefix_of_exactly_the_matching_keys(rows: l
             assert inside == (other[0] == row[0])
 
 
+@pytest.mark.quick
 def test_integers_outside_64_bits_and_short_uuids_are_refused() -> None:
     for value in (keys.INT_MAX + 1, keys.INT_MIN - 1):
         with pytest.raises(OverflowError):
@@ -113,6 +116,7 @@ def test_integers_outside_64_bits_and_short_uuids_are_refused() -> None:
         keys.key_encoder(("jsonb",))
 
 
+@pytest.mark.quick
 @given(st.binary(max_size=12), st.booleans())
 def test_decoding_arbitrary_bytes_returns_a_value_or_raises_value_error_or_index_error(
     data: bytes, desc: bool
@@ -149,6 +153,7 @@ def test_encoded_span_contains_exactly_the_keys_of_the_user_span(
     assert keys.decode_anchored_key(anchored) == (key, suffix)
 
 
+@pytest.mark.quick
 def test_the_key_space_is_divided_as_documented() -> None:
     user = [
         keys.META + b"x",

@@ -29,6 +29,7 @@ def _typed_row(draw: st.DrawFn) -> tuple[list[str], tuple[Any, ...]]:
     return kinds, tuple(draw(st.none() | VALUES[kind]) for kind in kinds)
 
 
+@pytest.mark.slow
 @given(_typed_row())
 def test_row_round_trips_with_its_value_types(case: tuple[list[str], tuple[Any, ...]]) -> None:
     kinds, row = case
@@ -44,6 +45,7 @@ def test_decimal_scale_and_nan_round_trip() -> None:
     assert str(one) == "1.500" and nan.is_nan()
 
 
+@pytest.mark.slow
 @given(_typed_row(), st.integers(0, 6))
 def test_columns_added_after_a_row_was_written_decode_as_their_defaults(
     case: tuple[list[str], tuple[Any, ...]], length: int

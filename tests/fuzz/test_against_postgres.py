@@ -64,7 +64,6 @@ def test_random_statements_match_postgresql_on_rows_with_random_homes(postgres_u
     assert counts[REGIONAL] and counts[CHILDREN] and counts[MOVED] and counts[AWAY], counts
 
 
-@pytest.mark.breadth(reason="The gate runs the differential tester in its main mode.")
 @pytest.mark.fuzz
 @pytest.mark.process
 def test_queries_match_postgresql_under_random_planner_settings(postgres_url: str) -> None:
@@ -77,7 +76,6 @@ def test_queries_match_postgresql_under_random_planner_settings(postgres_url: st
     assert counts[FAILED] + counts[EXCLUDED] + counts[EMPTY] < counts[SAME] / 2, counts
 
 
-@pytest.mark.breadth(reason="The gate runs the differential tester in its main mode.")
 @pytest.mark.fuzz
 @pytest.mark.process
 def test_distributed_queries_match_postgresql_with_each_kind_of_exchange(postgres_url: str) -> None:
@@ -89,7 +87,6 @@ def test_distributed_queries_match_postgresql_with_each_kind_of_exchange(postgre
     assert counts["explained stages that gather"], counts
 
 
-@pytest.mark.breadth(reason="The gate runs the differential tester in its main mode.")
 @pytest.mark.fuzz
 @pytest.mark.process
 def test_changes_in_graphs_of_foreign_keys_match_postgresql(postgres_url: str) -> None:
@@ -101,7 +98,6 @@ def test_changes_in_graphs_of_foreign_keys_match_postgresql(postgres_url: str) -
     assert counts[FAILED] + counts[EXCLUDED] < counts[SAME] / 4, counts
 
 
-@pytest.mark.breadth(reason="The gate runs the differential tester in its main mode.")
 @pytest.mark.fuzz
 @pytest.mark.process
 def test_indexes_and_constraints_match_postgresql_on_each_kind_of_table(postgres_url: str) -> None:
@@ -147,6 +143,7 @@ def test_fuzzer_lets_txndb_and_postgresql_differ_only_in_row_order_or_errors_tha
         assert compare(Statement(node, defines=True), Reply("23505"), actual).differs
 
 
+@pytest.mark.slow
 def test_shrinker_reduces_a_failing_script_to_the_relevant_statements() -> None:
     """The failure is simulated: a script counts as failing if it creates a table and its last statement calls
     `upper`.

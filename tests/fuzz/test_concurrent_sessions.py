@@ -22,7 +22,6 @@ from tests.fuzz.concurrent.script import (
     Step,
 )
 from tests.fuzz.concurrent.trial import Trial
-from tests.support.breadth import first_seeds_in_gate
 from tests.support.fuzz.budget import seeds
 
 
@@ -65,7 +64,8 @@ def test_same_fuzzer_seed_produces_the_same_statements_replies_and_timings() -> 
     assert run_script(generate(1)) == run_script(generate(1))
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(1, 7)))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, 7))
 def test_concurrent_sessions_get_the_same_replies_without_shortcuts(seed: int) -> None:
     histories = [run_script(replace(generate(seed), has_shortcuts=setting)) for setting in (True, False)]
     assert [history.failure for history in histories] == ["", ""]
@@ -75,7 +75,6 @@ def test_concurrent_sessions_get_the_same_replies_without_shortcuts(seed: int) -
     assert with_shortcuts == without
 
 
-@pytest.mark.breadth(reason="It tests a testing tool, of which the gate runs the main path.")
 @pytest.mark.parametrize(
     ("canary", "seed", "level"),
     [
@@ -93,7 +92,6 @@ def test_fuzzer_detects_a_deliberately_injected_bug(
     assert not Trial(oracle, script).verdict.failure
 
 
-@pytest.mark.breadth(reason="It tests a testing tool, of which the gate runs the main path.")
 def test_shrinker_reduces_a_failing_fuzzer_script_to_two_transactions(oracle: Oracle) -> None:
     trial = Trial(oracle, generate(214), ["D11-parent"])
     shrunk = trial.shrunk(tries=12)

@@ -11,7 +11,6 @@ from random import Random
 import pytest
 
 import txndb
-from tests.support.breadth import first_seeds_in_gate
 from tests.support.fuzz.budget import EXAMPLES, seeds
 from tests.support.sql.columnar_answers import answer
 from tests.support.sql.duckdb_probe import DuckProbe, probing
@@ -179,7 +178,7 @@ def test_fuzzer_has_query_templates_for_every_enabled_duckdb_optimizer_pass() ->
 
 
 @pytest.mark.fuzz
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, seeds(2)[::SEED_STEP]))
+@pytest.mark.parametrize("seed", seeds(2)[::SEED_STEP])
 def test_duckdb_returns_the_same_rows_as_the_row_engine_under_each_optimizer_pass(seed: int) -> None:
     generator = QueryGenerator(seed)
     with probing() as probe, txndb.connect(":memory:", autocommit=True) as connection:

@@ -38,12 +38,13 @@ def coverage_of_examples() -> Coverage:
     return coverage
 
 
-@pytest.mark.representative
+@pytest.mark.quick
 def test_every_production_has_an_example_or_a_reason() -> None:
     missing = coverage_of_examples().missing_productions()
     assert not missing, "Use these in differential/grammar/examples, or list them in not_drawn.toml."
 
 
+@pytest.mark.slow
 def test_new_production_has_neither_an_example_nor_a_reason() -> None:
     old = 'fetch_end: "ONLY" -> false_'
     grammar = Grammar(GRAMMAR.read_text(encoding="utf-8").replace(old, f'{old}\n    | "PERCENT" ["ONLY"]'))
@@ -73,6 +74,7 @@ def test_report_names_the_productions_and_operands_that_were_never_compared() ->
     assert 'never compared: where: "WHERE" expr' not in report
 
 
+@pytest.mark.slow
 def test_every_field_that_a_statement_sets_is_read() -> None:
     unread = run_async(find_unread_fields(examples()))
     assert not [str(one) for one in unread if not one.excuse]
@@ -81,6 +83,7 @@ def test_every_field_that_a_statement_sets_is_read() -> None:
     )
 
 
+@pytest.mark.slow
 def test_field_that_only_other_statements_read_is_reported() -> None:
     """The fault is simulated: CREATE TABLE ignores RESTART, which ALTER SEQUENCE still reads."""
     example = (derive("CREATE TABLE made (id int GENERATED ALWAYS AS IDENTITY (RESTART WITH 4))"),)

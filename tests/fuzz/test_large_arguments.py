@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.breadth import only_in_gate
 from tests.support.sql.harness import Database, error_of, run_async
 from txndb.sql.types.search.configurations import built_in_oid
 
@@ -23,9 +22,7 @@ SELECTIONS = {
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads the peak memory from /proc")
 @pytest.mark.parametrize(
     "name",
-    only_in_gate(
-        ["escapes in JSON and its paths"], SELECTIONS, reason="The sample builds hundreds of large values."
-    ),
+    SELECTIONS,
 )
 def test_large_arguments_are_charged_and_do_not_hold_the_event_loop(name: str) -> None:
     command = [sys.executable, "-m", "tests.fuzz.large_arguments", "--megabytes=8", *SELECTIONS[name]]

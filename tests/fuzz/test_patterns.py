@@ -70,7 +70,6 @@ def uses() -> list[Use]:
     return list(all_uses(EXAMPLE_LOCALS))
 
 
-@pytest.mark.breadth(reason="It times every pattern of the source, and few changes add one.")
 @pytest.mark.parametrize("part", range(PARTS))
 def test_every_regular_expression_takes_linear_time(uses, part):
     assert len(uses) > 200

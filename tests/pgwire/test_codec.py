@@ -56,6 +56,7 @@ def test_frontend_messages_round_trip(raw: bytes, value: object) -> None:
     assert parser_after_startup().feed(raw) == [value]
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(1, 40), min_size=1))
 def test_parsing_does_not_depend_on_chunk_boundaries(sizes: list[int]) -> None:
     stream = STARTUP + b"".join(raw for raw, _ in FRONTEND) * 2
@@ -70,6 +71,7 @@ def test_parsing_does_not_depend_on_chunk_boundaries(sizes: list[int]) -> None:
     assert parser.buffered_bytes == 0
 
 
+@pytest.mark.slow
 @given(TEXT, TEXT, FORMATS, VALUES, FORMATS)
 def test_random_bind_messages_round_trip(
     portal: str, name: str, formats: tuple[int, ...], values: list[bytes | None], results: tuple[int, ...]
@@ -84,6 +86,7 @@ def test_malformed_input_before_the_startup_message_is_a_fatal_protocol_error(da
         assert not isinstance(message, Malformed) or message.fatal
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.sampled_from(b"QPBDECSHdcfFXp"), st.binary(max_size=60)), max_size=8))
 def test_frontend_parser_returns_one_result_for_each_message_with_random_contents(
     messages: list[tuple[int, bytes]],
@@ -102,6 +105,7 @@ def test_backend_parser_does_not_raise_on_random_bytes(data: bytes) -> None:
         assert isinstance(message, Malformed | backend.BackendMessage)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.sampled_from(b"RKCGHWdcDENAtSZTv123nIs"), st.binary(max_size=60)), max_size=8))
 def test_backend_parser_returns_one_result_for_each_message_with_random_contents(
     messages: list[tuple[int, bytes]],
@@ -110,6 +114,7 @@ def test_backend_parser_returns_one_result_for_each_message_with_random_contents
     assert len(backend.BackendParser().feed(stream)) == len(messages)
 
 
+@pytest.mark.slow
 @given(st.lists(st.none() | st.binary(max_size=9), max_size=12), st.integers(1, 99))
 def test_merging_copy_data_messages_preserves_bytes_and_order(bodies: list[bytes | None], size: int) -> None:
     stream = b"".join(b"c\0\0\0\4" if b is None else b"d" + struct.pack("!I", len(b) + 4) + b for b in bodies)
@@ -144,6 +149,7 @@ def test_large_message_is_rejected_before_authentication() -> None:
     assert refused.error.code == "54000"
 
 
+@pytest.mark.slow
 def test_oversized_message_is_reported_only_after_its_last_byte() -> None:
     parser = parser_after_startup()
     message = frontend.query(" " * STATEMENT_BYTES_MAX * 2)
@@ -185,6 +191,7 @@ def test_an_unknown_protocol_version_is_refused() -> None:
     assert "2.0" in refused.error.message
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(*[st.none() | st.binary(max_size=600)] * 3), max_size=5))
 def test_data_rows_round_trip(rows: list[tuple[bytes | None, ...]]) -> None:
     encode = backend.row_encoder([bytes] * 3)

@@ -49,6 +49,7 @@ def test_unknown_parameter_gets_its_type_from_its_use(conn: psycopg.Connection) 
         assert answer(conn.pgconn.exec_params(sql, [value, None], [UNKNOWN] * 2, [wire_format] * 2)) == "5"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("type_name", "value", "wire_format", "expected"),
     [

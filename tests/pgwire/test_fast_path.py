@@ -18,7 +18,6 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.support.breadth import only_in_gate
 from txndb.clock import Clock
 from txndb.exceptions import InternalError, RetryError
 from txndb.pgwire import frontend
@@ -35,6 +34,8 @@ from txndb.sql.session.shortcuts.at_once import AtOnce
 from txndb.sql.session.shortcuts.batching.statement import BatchedStatement
 from txndb.sql.session.shortcuts.routing import Route, Router
 from txndb.sql.session.shortcuts.starter import Starter
+
+pytestmark = pytest.mark.slow
 
 SYNC = b"S\0\0\0\4"
 SCHEMA = """CREATE TABLE parent (id int PRIMARY KEY); INSERT INTO parent VALUES (0), (1), (2);
@@ -274,6 +275,7 @@ def test_statement_of_a_block_can_be_interrupted_in_the_admission_queue(pair, mo
     assert stuck_flow.queue is None
 
 
+@pytest.mark.quick
 def test_last_fast_path_statement_of_a_pipeline_does_not_wake_the_connections_asyncio_task(pair, monkeypatch):
     """When the last statement of a pipeline finishes on the fast path, the connection's asyncio task must stay
     suspended.
@@ -335,9 +337,7 @@ def test_idle_session_timeout_starts_after_a_fast_path_statement_completes(pair)
 
 @pytest.mark.parametrize(
     "first",
-    only_in_gate(
-        ["BEGIN"], ["SELECT 1", "BEGIN"], reason="The gate streams the same result in a transaction block."
-    ),
+    ["SELECT 1", "BEGIN"],
 )
 def test_fast_path_matches_the_regular_path_when_a_primary_key_lookup_streams_a_large_result(pair, first):
     _, _, (fast, regular) = pair
@@ -364,7 +364,6 @@ def test_idle_session_frees_the_memory_of_its_last_result(pair):
     ]
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("in_block", [False, True])
 @pytest.mark.parametrize("ending", ["statement_timeout = 30", "lock_timeout = 30", "cancel"])
 def test_fast_path_matches_the_regular_path_when_a_lock_wait_is_interrupted(pair, ending, in_block):

@@ -6,16 +6,13 @@ import subprocess
 import psycopg
 import pytest
 
-from tests.support.breadth import only_in_gate
 from tests.support.postgres.server import find_postgres, not_installed
 from tests.support.sql.dumps import SCRIPTS
 from txndb.tools.localcluster import LocalCluster
 
 pytestmark = [pytest.mark.process, pytest.mark.live_postgres]
 
-VERSIONS = only_in_gate(
-    [15], [14, 15, 16, 17, 18], reason="The gate runs the oldest psql that Debian 12 has."
-)
+VERSIONS = [14, 15, 16, 17, 18]
 FURTHER_COMMANDS = r"""\d *.*
 \d+ public.*
 \dfa

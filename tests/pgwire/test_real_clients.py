@@ -19,7 +19,7 @@ import pytest
 
 TIMEOUT_S = 240
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 
 def run(program: str, *arguments: str, stdin: str | None = None) -> str:
@@ -75,6 +75,7 @@ def test_psql_describes_a_table(url: str) -> None:
     assert "defaultdb" in psql(url, "\\l")
 
 
+@pytest.mark.quick
 def test_psql_points_to_the_error_position(url: str) -> None:
     if shutil.which("psql") is None:
         pytest.skip("psql is not installed (Debian: postgresql-client)")
@@ -85,6 +86,7 @@ def test_psql_points_to_the_error_position(url: str) -> None:
     assert 'column "nothing" does not exist\nLINE 1: SELECT nothing\n               ^' in done.stderr
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("binary", [False, True])
 def test_psycopg_values_round_trip_unchanged(url: str, binary: bool) -> None:
     columns = {
@@ -110,6 +112,7 @@ def test_psycopg_values_round_trip_unchanged(url: str, binary: bool) -> None:
         assert cursor.fetchall() == [tuple(columns.values())] * 7
 
 
+@pytest.mark.quick
 def test_psycopg_can_use_pipelines_copy_and_error_diagnostics(url: str) -> None:
     with psycopg.connect(url, autocommit=True) as conn:
         conn.execute("CREATE TABLE clients (a int PRIMARY KEY, b text)")

@@ -482,6 +482,7 @@ def test_client_that_sends_without_reading_gets_backpressure(server: Serving, ra
     assert sum(isinstance(message, DataRow) for message in replies) >= sent // len(query) - 1
 
 
+@pytest.mark.slow
 def test_large_result_arrives_complete_and_in_order(raw: Raw) -> None:
     count = 40_000
     series = f"WITH RECURSIVE s(a) AS (SELECT 1 UNION ALL SELECT a + 1 FROM s WHERE a < {count})"
@@ -491,6 +492,7 @@ def test_large_result_arrives_complete_and_in_order(raw: Raw) -> None:
     assert values == [b"%d" % number for number in range(1, count + 1)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("result_bytes", [1_000_000, 10_000])
 def test_multi_statement_query_pauses_while_the_client_does_not_read(
     server: Serving, raw: Raw, result_bytes: int

@@ -43,6 +43,7 @@ def _sqlstate(connection: psycopg.Connection, sql: str) -> str | None:
     return caught.value.sqlstate
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "statement",
     [
@@ -153,6 +154,7 @@ def _errors_until_disconnected(url: str, sql: str) -> list[str]:
     return [reply.fields["C"] for reply in replies if isinstance(reply, backend.ErrorResponse)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("setting", "sqlstate", "begin"),
     [
@@ -179,6 +181,7 @@ def test_idle_in_transaction_timeout_does_not_apply_outside_a_transaction(table:
     assert time.monotonic() - began_s > 0.1
 
 
+@pytest.mark.slow
 def test_transaction_timeout_ends_a_session_whose_statements_never_wait(table: str) -> None:
     with psycopg.connect(table, autocommit=True) as busy:
         busy.execute("SET transaction_timeout = '100ms'")

@@ -76,11 +76,13 @@ messages = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(messages)
 def test_message_encoding_round_trips(message: Message) -> None:
     assert decode_message(encode_message(message)) == message
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=40))
 def test_decoding_arbitrary_bytes_gives_a_message_or_a_protocol_error(data: bytes) -> None:
     try:
@@ -90,6 +92,7 @@ def test_decoding_arbitrary_bytes_gives_a_message_or_a_protocol_error(data: byte
     assert isinstance(message, Message)
 
 
+@pytest.mark.slow
 @settings(max_examples=150)
 @given(st.lists(messages, max_size=25), st.booleans())
 def test_arbitrary_messages_do_not_break_invariants(incoming: list[Message], leads: bool) -> None:

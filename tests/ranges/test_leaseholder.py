@@ -18,6 +18,7 @@ from txndb.sim.broken import without
 PATHS = golden_paths("leaseholder")
 
 
+@pytest.mark.slow
 @pytest.mark.golden
 @pytest.mark.parametrize("path", PATHS, ids=lambda path: path.stem)
 def test_leaseholder_matches_the_golden_script(path: Path) -> None:

@@ -39,6 +39,7 @@ def timed_conflict_check(a: list[Item], b: list[Item]) -> bool:
         return ItemSet(a).conflicts(ItemSet(b))
 
 
+@pytest.mark.slow
 @given(items, items)
 def test_lock_sets_conflict_exactly_when_a_pair_of_their_locks_conflicts(
     a: list[Item], b: list[Item]

@@ -12,6 +12,8 @@ from txndb.ranges.api import YieldPolicy
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED
 from txndb.ranges.locks import LockTable
 
+pytestmark = pytest.mark.slow
+
 
 def table_with_requests(modes):
     """Return a lock table in which one transaction for each mode has requested the same row, oldest first."""
@@ -32,6 +34,7 @@ def test_cost_of_listing_all_blockers_is_linear_in_the_length_of_the_queue(modes
     assert all(long.blockers(waiter) for waiter in long.queue)
 
 
+@pytest.mark.quick
 def test_blockers_in_a_short_queue_include_all_requests_ahead():
     table = table_with_requests([EXCLUSIVE] * 5)
     assert table.blockers(table.queue[-1]) == list(table.entries.values())[:-1]

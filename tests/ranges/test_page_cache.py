@@ -11,7 +11,6 @@ from random import Random
 
 import pytest
 
-from tests.support.breadth import first_seeds_in_gate
 from tests.support.ranges.range_script import stamp
 from tests.support.ranges.writes import start_range, write
 from txndb.encoding.columns import ColumnSpec, column_reader
@@ -35,7 +34,8 @@ def _concatenating_reducer() -> tuple[mvcc.Take, Callable[[], bytes]]:
     return take, lambda: b"".join(pages)
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(20)))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(20))
 def test_pushdown_scan_with_cached_pages_matches_a_plain_scan(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

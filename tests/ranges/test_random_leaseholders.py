@@ -24,6 +24,7 @@ def test_same_seed_gives_the_same_run() -> None:
     assert run_random_faults(7).lines == run_random_faults(7).lines
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("canary", "first"), [("K2", 0), ("R4", 17)])
 def test_random_faults_expose_a_disabled_safety_rule(
     canary: str, first: int, monkeypatch: pytest.MonkeyPatch

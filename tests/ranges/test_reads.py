@@ -70,6 +70,7 @@ def snapshot_get(keys: list[bytes]) -> api.SnapshotGet:
     return api.SnapshotGet(stamp(9), keys)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("request_for", [get, snapshot_get])
 def test_multi_key_read_stops_once_the_response_is_too_large(
     script: RangeScript, request_for: Callable[[list[bytes]], api.Request]

@@ -32,6 +32,7 @@ def conflicting(wanted: list[Item], held: list[tuple[bytes, bytes, int]], of_mod
     return [item[0] for item in wanted for h in held if h[2] == of_mode and items_conflict(item, h)]
 
 
+@pytest.mark.slow
 @given(st.lists(span, max_size=8), point | span, items)
 def test_span_lock_lookups_match_a_linear_search(
     held: list[tuple[bytes, bytes, int]], item: Item, wanted: list[Item]
@@ -144,6 +145,7 @@ def test_new_leader_restores_the_locks_of_a_bulk_load_cheaply() -> None:
     assert table.committing(row(0), row(1), Timestamp(9))
 
 
+@pytest.mark.slow
 def test_lock_table_stays_valid_when_forced_onto_its_bulk_code_paths(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(locks, "WALKED_POINTS_MAX", 0)
     monkeypatch.setattr(pointlocks, "REBUILD_POINTS_MIN", 4)

@@ -155,6 +155,7 @@ def test_random_log_never_commits_two_values_of_a_key_at_one_timestamp() -> None
         assert len(entries) == length
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(st.lists(commands, max_size=25), st.data())
 def test_stored_state_is_independent_of_batching_and_log_replay(
@@ -183,6 +184,7 @@ def test_stored_state_is_independent_of_batching_and_log_replay(
     assert image(crashed) == image(reference)
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(st.lists(commands, max_size=25))
 def test_transaction_outcomes_never_change_and_no_version_is_newer_than_max_applied_ts(
@@ -445,6 +447,7 @@ def test_M5_gc_of_transaction_records_makes_progress_past_unresolved_commits() -
     assert not any(outcomes(state, n, b"b") for n in range(1, 31))
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.sampled_from([b"b", b"b\0", b"b\x01", b"c"]), max_size=30),
     st.integers(1, 32),

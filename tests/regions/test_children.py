@@ -4,6 +4,8 @@ import pytest
 
 from tests.regions.support import AP, EU, US, code_of, homes_of, regional_shop
 
+pytestmark = pytest.mark.slow
+
 
 def test_one_update_moves_a_tenant_without_firing_the_childrens_triggers():
     world = regional_shop()
@@ -77,6 +79,7 @@ def test_a_trigger_finds_the_children_before_they_have_moved():
     assert world.at(US, past) == [("eu",)]
 
 
+@pytest.mark.quick
 def test_a_serializable_scan_of_children_keeps_the_parent_in_place_but_not_unchanged():
     world = regional_shop()
     reader = world.connect(US)
@@ -116,7 +119,6 @@ def test_no_ddl_separates_children_from_their_parents():
     assert world.at(EU, "INSPECT DATABASE") == []
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("mode", ["SERIALIZABLE READ ONLY", "REPEATABLE READ"])
 @pytest.mark.parametrize(
     "rewrite", ["ALTER TABLE users ADD at float DEFAULT random()", "REINDEX TABLE users"]

@@ -8,6 +8,8 @@ from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb.releases.versions import Since
 from txndb.sql.catalog.regions import Regions
 
+pytestmark = pytest.mark.slow
+
 
 def code_of(connection, sql):
     with pytest.raises(txndb.Error) as caught:
@@ -51,6 +53,7 @@ def test_region_keeps_its_number_and_counts_towards_the_limit_after_it_is_droppe
     run_async(scenario())
 
 
+@pytest.mark.quick
 def test_regions_need_a_superuser_a_primary_region_nodes_and_no_transaction_block():
     async def scenario():
         database = Database()

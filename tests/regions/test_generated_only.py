@@ -13,6 +13,8 @@ from txndb.sql.catalog.generated_only import without_generated_only
 from txndb.sql.catalog.store import descriptor_key
 from txndb.storage import mvcc
 
+pytestmark = pytest.mark.slow
+
 SET = "ALTER TABLE g ALTER id SET GENERATED ONLY"
 DROP = "ALTER TABLE g ALTER id DROP GENERATED ONLY"
 INSERT = "INSERT INTO g (v) VALUES ('new') RETURNING id"
@@ -133,6 +135,7 @@ def test_restore_and_copy_drop_the_option():
     assert world.at(2, "SELECT setval('g_id_seq', 5)", HAS_OPTION) == [(False,)]
 
 
+@pytest.mark.quick
 def test_forced_recovery_of_range_1_drops_the_option():
     world = PlaceWorld(3, 2)
     world.sql("CREATE TABLE g (id serial)", SET)

@@ -12,6 +12,8 @@ from txndb.encoding.keys import REGIONS_ID, encode_int, group_prefix
 from txndb.exceptions import TxndbError
 from txndb.sql.executor.homes import claims
 
+pytestmark = pytest.mark.slow
+
 STATEMENTS = (
     "INSERT INTO users VALUES ({k}, {e})",
     "INSERT INTO users VALUES ({k}, {e}), ({k}, {e}) ON CONFLICT DO NOTHING",
@@ -284,6 +286,7 @@ def test_the_home_is_no_ordinary_column_and_stays_secret_in_a_key():
         assert code_of(world, EU, "SET ROLE clerk", f"SELECT {name} FROM users") == "42501"
 
 
+@pytest.mark.quick
 def test_a_move_is_no_redundant_update():
     world = regional_shop()
     move = "UPDATE users SET txndb_region = 'us' RETURNING id"

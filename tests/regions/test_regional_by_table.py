@@ -33,6 +33,7 @@ def test_restore_needs_the_region_of_the_table(one, other, tmp_path):  # noqa: F
     assert rows(other, "SHOW LOCALITIES") == LOCALITY
 
 
+@pytest.mark.slow
 def test_standby_without_nodes_in_the_region_uses_its_default_zone():
     standby = following_by_hand()
     with regions_without_nodes():
@@ -43,6 +44,7 @@ def test_standby_without_nodes_in_the_region_uses_its_default_zone():
     assert policy.homes.regions == ("", "", "") and not policy.tables
 
 
+@pytest.mark.slow
 def test_earlier_statistics_lose_their_values_when_a_table_gets_a_home():
     world = ConsoleWorld(6, localities=[f"region={name}" for name in REGIONS[:2]] * 3)
     world.sql(*region_statements(REGIONS[:2]), "ALTER CLUSTER SURVIVE ZONE FAILURE", *INVOICES[:2])

@@ -25,6 +25,8 @@ from tests.support.sql.harness import Database, outcome, run_async, run_script
 from txndb.encoding.keys import REGIONS_ID, group_prefix, table_prefix
 from txndb.tools.localcluster import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 SHOP = (
     "CREATE TABLE users (id int PRIMARY KEY, email text UNIQUE, note text)",
     "CREATE TABLE orders (id int PRIMARY KEY, user_id int NOT NULL REFERENCES users)",
@@ -66,7 +68,6 @@ def test_region_with_rows_cannot_be_dropped_and_a_dropped_one_takes_none(shop):
     assert rows(shop, HOMES) == AT_HOME
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
 @pytest.mark.parametrize(
     ("work", "change"),
@@ -176,6 +177,7 @@ def test_regional_table_can_get_another_locality(shop, locality):
     assert rows(shop, "SHOW LOCALITIES") == [("public", "users", "REGIONAL BY ROW")]
 
 
+@pytest.mark.quick
 def test_split_at_divides_the_table_in_each_region(shop):
     def splits():
         return [row[1] for row in rows(shop, "SHOW RANGES FROM TABLE users") if row[1].endswith("/2")]
@@ -200,6 +202,7 @@ def test_partitions_for_outside_engines_have_each_row_once(shop):
     ]
 
 
+@pytest.mark.quick
 def test_pg_dump_is_warned_that_it_omits_the_homes():
     async def scenario():
         database = Database()

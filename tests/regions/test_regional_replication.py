@@ -6,6 +6,8 @@ from tests.support.regions import regions_without_nodes, store_regions_through
 from tests.support.replication.pair import CREATE, Pair
 from txndb.testing.world import SimulatedCluster
 
+pytestmark = pytest.mark.slow
+
 REGIONAL = "ALTER TABLE users SET LOCALITY REGIONAL BY ROW"
 SCATTER = "UPDATE users SET txndb_region = (ARRAY['eu', 'us', 'ap'])[1 + id % 3]"
 IN_PARENT = "ALTER TABLE orders SET LOCALITY REGIONAL BY ROW IN PARENT users (user_id)"
@@ -21,7 +23,6 @@ def pair():
         yield pair
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("identity", ["DEFAULT", "USING INDEX users_email_key", "FULL"])
 @pytest.mark.parametrize("index", ["", "CREATE INDEX ON users (id)"], ids=["unique", "narrowing"])
 def test_subscriber_finds_rows_in_any_home_and_leaves_them_there(pair, identity, index):
@@ -113,6 +114,7 @@ def test_lagging_stream_follows_conversions_and_new_regions(pair):
     pair.assert_same("users")
 
 
+@pytest.mark.quick
 def test_subscriber_moves_a_row_whose_region_column_changes(pair):
     pair.both("ALTER TABLE users ADD site text NOT NULL DEFAULT 'us'")
     pair.pub("CREATE PUBLICATION p FOR TABLE users")

@@ -2,7 +2,11 @@
 
 from itertools import count
 
+import pytest
+
 from tests.support.regions import RegionalCluster
+
+pytestmark = pytest.mark.slow
 
 L = 70
 """The round trip from us to eu, which has the catalog, the sequences and the distant row."""

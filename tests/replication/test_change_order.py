@@ -50,6 +50,7 @@ def apply(connection, line):
         connection.execute("INSERT INTO copy VALUES (%s, %s, %s)", values)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("constraints", CONSTRAINTS)
 def test_decoded_changes_of_random_transactions_apply_row_by_row_without_violating_constraints(
     constraints, seed=1
@@ -73,6 +74,7 @@ def test_decoded_changes_of_random_transactions_apply_row_by_row_without_violati
             )
 
 
+@pytest.mark.slow
 def test_decoding_orders_a_long_chain_of_unique_value_updates_on_disk_and_keeps_each_as_one_update():
     world = LeaseWorld(memory_share_bytes=20_000)
     world.at(

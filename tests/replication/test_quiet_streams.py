@@ -13,6 +13,8 @@ from txndb.sql.replication.positions import LSNS_PER_S, current_lsn
 from txndb.sql.replication.stream import Stream
 from txndb.testing.world import SimulatedCluster
 
+pytestmark = pytest.mark.slow
+
 NAMES = ("a", "b")
 
 
@@ -50,6 +52,7 @@ def assert_prompt_delivery(world, consumer, sql):
     assert now(world) - committed < 2 * ROUND_S * LSNS_PER_S
 
 
+@pytest.mark.quick
 def test_change_wakes_its_own_stream_at_once_and_no_other(streams, monkeypatch):
     world, a, _ = streams
     woken = []

@@ -50,6 +50,7 @@ def test_rows_are_decoded_with_their_original_type_after_a_table_rewrite_drops_t
     assert sent(schema, change) == [({}, ["(1,{glad})"])]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("schema", [KEYLESS, PARTITIONED], ids=["plain", "partitioned"])
 @pytest.mark.parametrize("then", ["", "ALTER TABLE t ADD PRIMARY KEY (k);"])
 def test_delete_sends_the_whole_old_row_if_the_replica_identity_is_reset_in_the_same_transaction(
@@ -67,6 +68,7 @@ def test_new_replica_identity_index_is_used_only_from_the_next_transaction_on():
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", ["g", "k, g"])
 def test_delete_sends_the_whole_old_row_if_the_primary_key_has_a_generated_column(key):
     schema = (
@@ -75,6 +77,7 @@ def test_delete_sends_the_whole_old_row_if_the_primary_key_has_a_generated_colum
     assert sent(schema, "DELETE FROM t WHERE v = 2") == [({"k": "1", "v": "2"}, [])]
 
 
+@pytest.mark.slow
 def test_row_filter_on_a_partition_works_after_a_table_rewrite_and_a_column_rename():
     change = "UPDATE t SET v = v; ALTER TABLE t ADD n serial; ALTER TABLE t RENAME v TO w"
     assert sent(PARTITIONED, change, row_filter="v > 1") == [({"k": "1", "v": "2"}, ["1", "2"])]
@@ -92,6 +95,7 @@ def test_publications_may_have_different_column_lists_while_the_table_is_not_wri
     assert sent(schema, *steps, "INSERT INTO t VALUES (3, 3)", publications="p, q") == [({"v": "3"}, ["3"])]
 
 
+@pytest.mark.slow
 def test_temporary_table_ddl_does_not_make_the_replication_stream_reload_its_table_list(monkeypatch):
     calls = []
     tables = PgOutput.tables

@@ -13,6 +13,8 @@ from txndb.cluster.sql.layer import SqlNode
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sql.replication.sorting import SortedChanges
 
+pytestmark = pytest.mark.slow
+
 PEEK = "SELECT count(*) FROM pg_logical_slot_peek_changes('s', NULL, NULL)"
 STATUS = "SELECT wal_status FROM pg_replication_slots"
 
@@ -82,6 +84,7 @@ def test_slot_changes_are_consumed_only_if_the_reading_transaction_commits(world
     assert changes(world) == []
 
 
+@pytest.mark.quick
 def test_slot_belongs_to_its_database_and_is_dropped_with_it(world):
     world.at(1, "SELECT pg_drop_replication_slot('s')", "CREATE DATABASE other")
     world.execute(world.connect(1, "other"), CREATE_SLOT)

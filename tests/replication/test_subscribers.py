@@ -10,7 +10,7 @@ from tests.support.sql.dumps import Client
 from tests.support.waiting import wait_until
 from txndb.tools.localcluster import LocalCluster
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 COMMON_TABLES = """CREATE TABLE parts (k int PRIMARY KEY) PARTITION BY RANGE (k);
     CREATE TABLE part PARTITION OF parts DEFAULT; CREATE TABLE whole (k int, v int)"""

@@ -13,6 +13,8 @@ from txndb.sql.replication.sorting import SortedChanges
 from txndb.sql.types.lsn import format_lsn
 from txndb.storage.recent_changes import RecentChanges
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def world():
@@ -148,6 +150,7 @@ def test_slot_lag_and_its_cause_are_visible_from_another_node(world):
     assert world.at(3, "SELECT state, flush_lag < '1s' FROM pg_stat_replication") == [("streaming", True)]
 
 
+@pytest.mark.quick
 def test_malformed_messages_end_the_connection_and_free_the_slot(world):
     for message in (
         frontend.copy_data(b""),

@@ -18,6 +18,8 @@ from txndb.tools.demo import replicas_agree
 from txndb.tools.keyring import Keyring
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 
+pytestmark = pytest.mark.slow
+
 
 class EchoHandler(Recorder):
     async def on_call(self, method, payload):
@@ -86,7 +88,7 @@ def test_rpc_works_over_tls_but_cannot_bypass_it_through_the_grpc_unix_socket(tm
 
 
 @pytest.mark.process
-@pytest.mark.representative
+@pytest.mark.quick
 def test_tls_cluster_survives_the_crash_of_its_leader(tmp_path):
     with LocalCluster(tmp_path, 3, keyring=Keyring(tmp_path)) as cluster:
         first, second, _ = cluster.nodes

@@ -48,6 +48,7 @@ def test_cert_command_rejects_bad_arguments_and_overwrites_files_only_with_the_r
     assert not (certs / "ca.key").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_certificate_and_hba_files_may_have_a_byte_order_mark_and_crlf(certs, encoding):
     clean, line = Certificates(certs), "host all zoë \\\n all trust\n"
@@ -79,6 +80,7 @@ def test_invalid_certificate_directory_gives_a_specific_error(certs, spoil, word
         Certificates(certs)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl")
 def test_custom_certificate_chain_and_separate_client_ca_are_supported(certs):
     def make(name, more=""):

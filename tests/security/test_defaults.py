@@ -16,7 +16,7 @@ from txndb.shell.main import open_target
 from txndb.tools.keyring import Keyring
 from txndb.tools.localcluster import LocalCluster
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 GUARDED = ("/", "/status", "/metrics", "/console.css")
 
 

@@ -215,6 +215,7 @@ def test_commands_refuse_a_connection_that_does_not_meet_the_variables(node_url,
     assert result.exit_code == 2 and "TXNDB_LIBPQ_ENV" in result.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "is_found"),
     [
@@ -255,6 +256,7 @@ def test_sources_of_the_password_have_libpqs_precedence(url, monkeypatch, tmp_pa
     txndb.connect(url, password=PASSWORD).close()
 
 
+@pytest.mark.slow
 def test_commands_prompt_if_the_stored_password_is_refused(url, monkeypatch, tmp_path):
     write_private(tmp_path / ".pgpass", "*:*:*:*:wrong")
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
@@ -275,6 +277,7 @@ def test_advertised_address_gets_the_password_of_the_given_host(secured, url, tm
     wire.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("methods", "users"),
     [
@@ -336,6 +339,7 @@ def test_embedded_and_simulated_connections_ignore_the_variables(monkeypatch):
         embedded.clone().close()
 
 
+@pytest.mark.slow
 def test_subscription_ignores_the_servers_environment_and_gets_the_password_from_migrate(
     secured, url, monkeypatch, tmp_path
 ):

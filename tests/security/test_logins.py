@@ -118,6 +118,7 @@ def test_driver_rereads_changed_certificate_key_and_crl_files(secured, tmp_path)
         logged_in_user(url)
 
 
+@pytest.mark.slow
 def test_unicode_passwords_are_normalized_the_same_way_as_in_libpq(secured):
     secured.run("CREATE USER intl")
     for password in ("ﬁ\u00ad\u1680x", "ﬁ😀"):
@@ -137,6 +138,7 @@ def test_repeated_login_failures_are_throttled(secured):
     assert time.monotonic() - began >= 0.375
 
 
+@pytest.mark.slow
 def test_large_values_cancellation_and_notifications_work_over_tls(secured):
     async def scenario():
         async with asyncio.timeout(60), await aio.connect(secured.url(), autocommit=True) as conn:
@@ -159,6 +161,7 @@ def test_sqlalchemy_connects_over_tls(secured):
     engine.dispose()
 
 
+@pytest.mark.slow
 def test_password_set_in_the_shell_works_for_the_backup_command(secured, tmp_path):
     assert "root has no password yet" in secured.log()
     secured.run('CREATE USER "O""Hara" SUPERUSER')
@@ -169,6 +172,7 @@ def test_password_set_in_the_shell_works_for_the_backup_command(secured, tmp_pat
     assert done.exit_code == 0, done.output
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("psql"), reason="needs psql")
 def test_psql_logs_in_with_channel_binding(secured):
     for password, code in (("wrong", 2), ("sesame", 0)):
@@ -176,6 +180,7 @@ def test_psql_logs_in_with_channel_binding(secured):
         assert subprocess.run(["psql", "-Xw", url, "-c", "SELECT 1"], timeout=30).returncode == code
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(
     not (JDBC.exists() and shutil.which("javac")), reason="needs a JDK and libpostgresql-jdbc-java"
 )
@@ -209,6 +214,7 @@ def test_user_name_is_escaped_in_the_log(secured):
     assert r'refused port=sql user="x\" a=\n\u001b\u2028" database' in secured.log()
 
 
+@pytest.mark.slow
 def test_certificates_and_hba_rules_are_reloaded_without_a_restart(secured):
     renewed = files_of(new_node(secured.node.keyring.authority, ["new.invalid"], 1), "node")
     with client.connect(secured.url()) as before:

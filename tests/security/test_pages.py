@@ -8,7 +8,7 @@ from txndb.client import connect
 from txndb.tools.keyring import Keyring
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 
 @pytest.mark.parametrize(
@@ -38,6 +38,7 @@ def test_access_to_metrics_and_console_depends_on_credentials(
     assert "192.0.2.1" not in secured.log()
 
 
+@pytest.mark.quick
 def test_only_the_health_check_is_served_without_tls(secured):
     assert get(secured, "/healthz", tls=False) == get(secured, "/healthz") == (200, "ok\n")
     assert get(secured, "/status", f"Bearer {TOKEN}", tls=False)[0] == 403
@@ -58,9 +59,6 @@ def test_web_console_escapes_html_in_user_supplied_names_and_hides_passwords(sec
     assert "blink" not in get(secured, "/metrics", cert="monitoring")[1]
 
 
-@pytest.mark.breadth(
-    reason="It needs a browser and a cluster, and the gate has cheaper tests of the console."
-)
 def test_console_shows_only_the_nodes_own_health_without_a_quorum(tmp_path):
     with LocalCluster(tmp_path, 3, keyring=Keyring(tmp_path / "certs")) as cluster:
         wait_replicated(cluster.nodes)  # Until then, the node that comes back may not be a voter.

@@ -43,11 +43,13 @@ def play(*steps):
     return run_async(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sql", DEFINITIONS)
 def test_new_definition_is_refused(sql):
     assert play(("root", sql)).error == "42P17"
 
 
+@pytest.mark.slow
 def test_existing_definitions_can_be_rebuilt_and_inherited():
     result = play(
         *(("0.22", sql) for sql in DEFINITIONS),
@@ -61,6 +63,7 @@ def test_existing_definitions_can_be_rebuilt_and_inherited():
     assert not result.error
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("index", "condition"),
     [

@@ -234,6 +234,7 @@ def identity(url, driver=client):
         return connection.execute("SELECT current_user, system_user, pg_backend_pid()").fetchone()
 
 
+@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize("driver", [client, psycopg], ids=["own", "psycopg"])
 def test_long_token_serves_as_the_password_even_after_valid_until(sso, driver):
@@ -243,6 +244,7 @@ def test_long_token_serves_as_the_password_even_after_valid_until(sso, driver):
     assert f'tls=on method=jwt subject="u17" pid={pid}\n' in sso.log()
 
 
+@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize(
     ("user", "claims", "more", "sqlstate", "message", "logged"),
@@ -325,6 +327,7 @@ def test_libpq_and_the_driver_log_in_through_oauthbearer(sso):
         libpq.PQsetAuthDataHook(None)
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_token_opens_the_http_port_as_its_first_role_that_may_monitor(sso):
     def status(authorization, **more):

@@ -97,6 +97,7 @@ def urls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
         yield [node.url for node in cluster.nodes]
 
 
+@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize("workload", [name for name in WORKLOADS if name != "tpcc"])
 def test_each_benchmark_workload_runs_without_an_error(
@@ -109,6 +110,7 @@ def test_each_benchmark_workload_runs_without_an_error(
     assert 0 < result.p50_ms <= result.p99_ms
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_tpcc_stays_consistent_at_read_committed_and_its_checks_detect_corrupted_tables(
     urls: list[str],
@@ -128,6 +130,7 @@ def test_tpcc_stays_consistent_at_read_committed_and_its_checks_detect_corrupted
             connection.execute(b"ROLLBACK")
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_demo_stays_consistent_when_a_node_is_killed(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "txndb.server", "demo", "--json", "--seconds", "4"]
@@ -146,7 +149,7 @@ def test_demo_stays_consistent_when_a_node_is_killed(tmp_path: Path) -> None:
     assert result["transfers"] > 0
 
 
-@pytest.mark.breadth(reason="It is a variant of the demo, whose main form the gate runs.")
+@pytest.mark.slow
 @pytest.mark.process
 def test_demo_names_the_killed_node_by_its_id(tmp_path: Path) -> None:
     cluster = LocalCluster(tmp_path, 6)

@@ -92,6 +92,7 @@ def test_chronyd_reports_are_ignored_in_local_mode_or_without_a_time_source(tmp_
         assert request_report(unsynchronized) is None
 
 
+@pytest.mark.slow
 @needs_chronyd
 def test_clock_error_comes_from_the_kernel_after_a_clock_step_or_when_chronyd_reports_are_stale(
     tmp_path, monkeypatch
@@ -113,6 +114,7 @@ def test_clock_error_comes_from_the_kernel_after_a_clock_step_or_when_chronyd_re
         assert source.measured_error_us() is None
 
 
+@pytest.mark.slow
 @needs_chronyd
 def test_commit_wait_uses_the_error_measured_by_chronyd_instead_of_a_large_clock_error_bound(tmp_path):
     with ExitStack() as stack:

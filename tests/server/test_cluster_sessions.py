@@ -10,7 +10,7 @@ import pytest
 
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")

@@ -11,7 +11,7 @@ import pytest
 
 from txndb.tools.localcluster import LocalCluster
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 ENDLESS = "SELECT sum((a.k * b.k + c.k) % 7) FROM t a, t b, t c"
 
 

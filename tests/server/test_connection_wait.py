@@ -27,6 +27,7 @@ def refuses_logins(node):
     return False
 
 
+@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize("options", [[], ["--processes=2"]], ids=["one process", "two processes"])
 def test_Y9_node_serves_and_cancels_until_its_last_connection_closes(tmp_path, options):

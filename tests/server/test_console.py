@@ -18,7 +18,7 @@ from selenium.webdriver.support.wait import WebDriverWait
 from txndb.sim.cli import command as sim
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 POINTED_TIME = "return document.querySelector('.chart time').innerText"
 HTML_INJECTION = "<img src=x onerror=alert(1)>"
 FILES = Path(__file__).parents[2] / "cluster"
@@ -88,9 +88,6 @@ def check_activity_pages(browser, cluster, home):
     wait_for_text(browser, f"{HTML_INJECTION} defaultdb.public\t{cluster.nodes[1].info.node}\tready", "100%")
 
 
-@pytest.mark.breadth(
-    reason="It needs a browser and a cluster, and the gate has cheaper tests of the console."
-)
 def test_console_shows_cluster_activity_and_the_loss_of_two_nodes(browser, tmp_path):
     with LocalCluster(tmp_path, 3) as cluster:
         wait_replicated(cluster.nodes)
@@ -124,9 +121,6 @@ def test_console_shows_cluster_activity_and_the_loss_of_two_nodes(browser, tmp_p
         refused.value.close()
 
 
-@pytest.mark.breadth(
-    reason="It needs a browser and a real node, and the gate has cheaper tests of the history."
-)
 def test_statements_are_found_after_a_restart_and_typing_survives_the_refresh(browser, tmp_path):
     with LocalCluster(tmp_path, 1) as cluster:
         (node,) = cluster.nodes
@@ -219,7 +213,6 @@ def test_page_says_when_it_is_paused_and_keeps_the_focus_when_it_is_not(browser,
     assert is_refreshed() and browser.switch_to.active_element.get_attribute("id") == "search"
 
 
-@pytest.mark.breadth(reason="It runs a long simulation twice, for a page that only developers see.")
 def test_simulator_timeline_renders_and_tracing_does_not_change_the_run(browser, tmp_path):
     arguments = [
         "--seed",

@@ -25,6 +25,7 @@ def open_to_others(data: Path) -> list[str]:
     return [path.name for path in (data, *data.rglob("*")) if path.stat().st_mode & 0o077]
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_data_files_are_owner_only_and_looser_permissions_are_fixed_at_start(tmp_path) -> None:
     data = tmp_path / "data"
@@ -117,6 +118,7 @@ def test_deployment_file_lists_three_join_addresses(file) -> None:
     assert all(guard in line for line in lines if "--init" in line)
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_node_started_with_the_init_flag_rejoins_its_cluster_after_losing_its_disk(tmp_path) -> None:
     addresses = [f"127.0.0.1:{free_port()}" for _ in range(3)]

@@ -13,6 +13,7 @@ from txndb.tools.analytics import Branch, is_exact
 from txndb.tools.cli import demo
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_analytics_demo_reports_consistent_totals_during_concurrent_bank_transfers(
     monkeypatch: pytest.MonkeyPatch,

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from txndb.tools.cli import demo
 
 
-@pytest.mark.breadth(reason="It is a variant of the demo, whose main form the gate runs.")
+@pytest.mark.slow
 @pytest.mark.process
 def test_multi_region_demo_commits_take_at_least_a_round_trip() -> None:
     """In every region, a commit takes at least the simulated network round trip.

@@ -8,6 +8,7 @@ from click.testing import CliRunner
 from txndb.shell.cli import main
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_promoted_standby_has_the_total_and_all_transfers_through_its_time():
     done = CliRunner().invoke(main, ["demo", "--standby", "--nodes", "1", "--seconds", "1", "--json"])

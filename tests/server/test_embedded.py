@@ -34,6 +34,7 @@ def test_in_memory_node_accepts_logins_and_closes_without_leaking_threads() -> N
     assert [thread.name for thread in threading.enumerate() if thread not in others] == []
 
 
+@pytest.mark.slow
 def test_data_directory_is_locked_while_open_and_can_be_reopened(tmp_path: Path) -> None:
     for _ in range(2):
         with open_embedded(str(tmp_path)) as embedded:

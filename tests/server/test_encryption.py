@@ -61,10 +61,8 @@ def read_data(directory):
         return (directory.inner_path / "file").read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.process
-@pytest.mark.breadth(
-    reason="The gate checks that the directory is encrypted, and this that nothing lies outside it."
-)
 @pytest.mark.parametrize("variant", ["encrypted", "plain", "sqlite"])
 def test_raw_image_has_no_row_text_from_logs_tables_spills_or_columnar_copies(tmp_path, variant):
     options = ["--limit=statement_memory_bytes=1MB", "--limit=write_buffer_bytes=64kB"]
@@ -286,7 +284,7 @@ def test_unusable_key_file_is_refused_before_anything_is_created(tmp_path, conte
     assert os.listdir(tmp_path) == ["key"]
 
 
-@pytest.mark.breadth(reason="The gate rotates keys without processes.")
+@pytest.mark.slow
 @pytest.mark.process
 def test_machine_with_two_processes_rotates_on_sighup_and_can_be_repaired(shared_disk, tmp_path):
     key_file = write_keys(tmp_path / "key", KEY)
@@ -321,6 +319,7 @@ def test_machine_with_two_processes_rotates_on_sighup_and_can_be_repaired(shared
     )
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_no_node_makes_a_plain_backup_of_an_encrypted_store_unasked(directory, tmp_path):
     def schedule(name, options=""):

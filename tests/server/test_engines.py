@@ -12,7 +12,6 @@ from click.testing import CliRunner
 
 import txndb
 from bench.support.clusters import read_metrics
-from tests.support.breadth import only_in_gate
 from tests.support.releases import RELEASES, extract
 from tests.support.waiting import wait_until
 from txndb.exceptions import StoreError
@@ -63,6 +62,7 @@ def test_new_directory_uses_rocksdb_where_that_is_installed(tmp_path):
     assert (tmp_path / "default" / "engine").is_dir()
 
 
+@pytest.mark.slow
 def test_embedded_database_uses_sqlite_without_rocksdict_and_keeps_it_afterwards(
     without_rocksdict, monkeypatch
 ):
@@ -81,6 +81,7 @@ def test_broken_installation_does_not_silently_get_another_engine(without_rocksd
     assert not os.listdir()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [
@@ -91,7 +92,6 @@ def test_broken_installation_does_not_silently_get_another_engine(without_rocksd
     ],
     ids=["start", "processes", "recover", "time-offset"],
 )
-@pytest.mark.breadth(reason="The gate gets the same error from an embedded database.")
 def test_command_on_a_rocksdb_directory_names_a_suitable_python_and_creates_no_file(
     without_rocksdict, command
 ):
@@ -143,7 +143,6 @@ def test_sqlite_directory_that_has_lost_its_record_gets_it_back(tmp_path):
 
 @pytest.mark.old_releases
 @pytest.mark.process
-@pytest.mark.breadth(reason="That release does not change, and the gate checks the directory's marker.")
 def test_release_without_sqlite_refuses_a_sqlite_directory_and_changes_nothing(tmp_path):
     extract(RELEASES[21], tmp_path, "txndb")
     DataDir.open(tmp_path / "data", "sqlite").close()
@@ -158,16 +157,16 @@ def test_release_without_sqlite_refuses_a_sqlite_directory_and_changes_nothing(t
     assert contents(tmp_path / "data") == before
 
 
+@pytest.mark.slow
 @pytest.mark.process
-@pytest.mark.breadth(reason="The gate opens a directory with a chosen engine, and runs --processes.")
 def test_further_processes_get_the_engine_of_the_directory(tmp_path):
     DataDir.open(tmp_path / "node1" / "data", "sqlite").close()
     with LocalCluster(tmp_path, 1, ["--processes", "2"]):
         assert (tmp_path / "node1/data/processes/2/engine").read_text() == "sqlite\n"
 
 
+@pytest.mark.slow
 @pytest.mark.process
-@pytest.mark.breadth(reason="The gate makes the same check with RocksDB.")
 def test_forking_with_an_open_sqlite_database_neither_hangs_the_child_nor_harms_the_parent(without_rocksdict):
     program = Path(__file__).parents[1] / "client" / "forking.py"
     done = subprocess.run(
@@ -176,8 +175,8 @@ def test_forking_with_an_open_sqlite_database_neither_hangs_the_child_nor_harms_
     assert (done.stdout, done.stderr) == ("4\n", "")
 
 
+@pytest.mark.slow
 @pytest.mark.process
-@pytest.mark.breadth(reason="The gate kills and stalls the SQLite engine alone.")
 def test_sqlite_node_survives_a_stalled_disk_and_a_crash(without_rocksdict, tmp_path):
     with RealCluster(tmp_path, 1) as cluster:
         with cluster.connect() as connection:
@@ -188,9 +187,8 @@ def test_sqlite_node_survives_a_stalled_disk_and_a_crash(without_rocksdict, tmp_
         assert cluster.connect().execute("SELECT count(*) FROM t").fetchall() == [(20_000,)]
 
 
-@pytest.mark.parametrize(
-    "direction", only_in_gate(DIRECTIONS[:1], DIRECTIONS, reason="The gate moves a backup in one direction.")
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("direction", DIRECTIONS)
 def test_backup_moves_a_database_to_the_other_engine(tmp_path, direction):
     source, target = (tmp_path / store for store in direction)
     for directory in (source, target):
@@ -212,6 +210,7 @@ def start_node(cluster, store):
     return node
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_nodes_of_both_engines_form_one_cluster(tmp_path):
     with closing(LocalCluster(tmp_path, 0)) as cluster:
@@ -223,8 +222,8 @@ def test_nodes_of_both_engines_form_one_cluster(tmp_path):
         assert asyncio.run(replicas_agree(cluster.nodes))
 
 
+@pytest.mark.long(reason="Another test forms a cluster of both engines, with less data.")
 @pytest.mark.process
-@pytest.mark.breadth(reason="It moves hundreds of megabytes. The gate forms a small cluster of both engines.")
 @pytest.mark.parametrize(("old", "new"), DIRECTIONS)
 def test_cluster_changes_its_engine_by_replacing_nodes_between_bulk_loads(tmp_path, old, new):
     """The table is large enough that Raft snapshots and loads are converted by workers, and become files in RocksDB."""

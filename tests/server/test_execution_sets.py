@@ -10,6 +10,8 @@ import socket
 from contextlib import closing
 from urllib.parse import urlsplit
 
+import pytest
+
 import txndb
 from txndb.pgwire import backend, frontend
 from txndb.server.embedded import open_embedded
@@ -89,6 +91,7 @@ def outcomes(replies):
     ]
 
 
+@pytest.mark.slow
 def test_pipeline_gives_the_same_responses_whether_executed_in_bulk_or_one_statement_at_a_time(monkeypatch):
     as_sets = embedded_transcript()
     monkeypatch.setattr(Router, "_fits_set", lambda self, source, block: False)
@@ -102,6 +105,7 @@ def test_pipelines_give_the_same_rows_and_errors_as_postgresql(postgres_url):
     assert list(map(outcomes, embedded_transcript())) == list(map(outcomes, expected))
 
 
+@pytest.mark.slow
 def test_bulk_execution_that_falls_back_to_single_statements_leaves_no_gap_in_a_sequence(monkeypatch):
     run, abandoned = ExecutionSet.run, []
 

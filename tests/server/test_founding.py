@@ -39,6 +39,7 @@ def test_node_that_other_machines_can_reach_needs_init_to_create_a_cluster(optio
         check(**{option: "0.0.0.0:7000"})
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_first_node_without_its_disk_is_refused_until_it_joins(tmp_path):
     cluster = LocalCluster(tmp_path, 0)
@@ -53,6 +54,7 @@ def test_first_node_without_its_disk_is_refused_until_it_joins(tmp_path):
         cluster.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_new_cluster_stops_when_a_stranger_calls_but_not_after_a_restart(tmp_path):
     node = LocalNode(1, tmp_path, ["--init"], rpc=f"127.0.0.1:{free_port()}")

@@ -10,11 +10,12 @@ from contextlib import ExitStack, closing
 import psycopg
 import pytest
 
-from tests.support.breadth import only_in_gate
 from tests.support.skips import Capability, require
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.testing.jepsen.disk import SmallDisk
 from txndb.tools.localcluster import LocalNode
+
+pytestmark = pytest.mark.slow
 
 
 def insert_until_refused(url):
@@ -32,7 +33,7 @@ def insert_until_refused(url):
 @pytest.mark.process
 @pytest.mark.parametrize(
     "store",
-    only_in_gate(["rocksdb"], ["rocksdb", "sqlite"], reason="The gate fills the disk of each engine alone."),
+    ["rocksdb", "sqlite"],
 )
 def test_fast_writers_are_refused_while_the_node_still_has_space_to_run(tmp_path, store):
     require(Capability.MOUNTS)

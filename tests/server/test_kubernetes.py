@@ -10,6 +10,8 @@ from tests.support.skips import ROOT
 from txndb.releases.versions import RELEASE
 from txndb.server.cli import start
 
+pytestmark = pytest.mark.slow
+
 DIRECTORY = ROOT / "cluster/kubernetes"
 EVERYTHING = (
     "replicas=5,encryptionSecret=key,draining.connectionWaitSeconds=45,"
@@ -44,6 +46,7 @@ def options_of(stateful_set, directory, **environment):
     return start.make_context(command, arguments).params
 
 
+@pytest.mark.quick
 def test_manifest_starts_nodes_and_leaves_rollouts_to_the_script(tmp_path):
     stateful_set = stateful_set_in((DIRECTORY / "txndb.yaml").read_text())
     assert stateful_set["updateStrategy"]["type"] == "OnDelete"
@@ -82,6 +85,7 @@ def test_wrong_values_are_refused(values):
     assert "schema" in render(values).stderr
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("host", "pod", "listener", "chronyd"),
     [("10.0.0.1", "10.1.0.1", "0.0.0.0", "10.0.0.1"), ("fd00::1", "fd01::1", "[::]", "[fd00::1]")],

@@ -7,6 +7,8 @@ import pytest
 
 import txndb
 
+pytestmark = pytest.mark.slow
+
 WIDE_ROWS = "SELECT g, repeat('x', 100000) || g AS x FROM generate_series(1, 800) g"
 DOCUMENT = "[" + '{"a": 1},' * 1_000_000 + "0]"
 
@@ -103,6 +105,7 @@ def test_function_loops_over_and_returns_more_rows_than_fit_in_memory(conn: txnd
     assert conn.execute("SELECT sum(ltrim(x, 'x')::int) FROM f() x").fetchall() == [(800 * 801 // 2,)]
 
 
+@pytest.mark.quick
 def test_running_statement_with_the_most_memory_fails_when_another_needs_room(conn: txndb.Connection) -> None:
     holder = "DO $$ DECLARE held text := repeat('x', 50000000); BEGIN PERFORM pg_sleep(60); END $$"
     is_held = "SELECT pid FROM txndb_internal.memory WHERE bytes > 4e7 AND pid <> pg_backend_pid()"

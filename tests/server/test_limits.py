@@ -100,6 +100,7 @@ def test_transaction_that_writes_too_many_bytes_fails(client: psycopg.Connection
     assert client.execute("SELECT count(*) FROM t WHERE v = 'v'").fetchone() == (450,)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "sql",
     [
@@ -138,6 +139,7 @@ def test_transaction_that_takes_too_many_locks_fails(client: psycopg.Connection)
     assert client.execute("SELECT count(*) FROM t").fetchone() == (450,)
 
 
+@pytest.mark.slow
 def test_node_limit_on_lock_wait_time_applies_unless_the_session_sets_lock_timeout(
     small: str, client: psycopg.Connection
 ) -> None:
@@ -152,6 +154,7 @@ def test_node_limit_on_lock_wait_time_applies_unless_the_session_sets_lock_timeo
         holder.rollback()
 
 
+@pytest.mark.slow
 def test_connection_over_the_limit_is_rejected_until_another_closes(tmp_path: Path) -> None:
     """With `--limit=connections=4`, a fifth connection is rejected, and is admitted once one of the four has closed.
 
@@ -238,6 +241,7 @@ def test_client_that_does_not_read_its_result_loses_its_locks(small: str, client
         assert client.execute("SELECT v FROM t WHERE k = 1").fetchone() == ("v",)
 
 
+@pytest.mark.slow
 def test_slow_reader_that_blocks_nobody_keeps_its_connection(small: str, client: psycopg.Connection) -> None:
     with psycopg.connect(small) as slow:
         slow.execute("UPDATE t SET v = 'v' WHERE k = 2")
@@ -302,6 +306,7 @@ def test_command_line_set_flag_rejects_invalid_names_and_values(text: str) -> No
         parse_settings([text])
 
 
+@pytest.mark.slow
 def test_starting_a_node_with_an_invalid_limit_flag_prints_a_one_line_error(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "txndb.server", "start", "--data", str(tmp_path / "d")]
     done = subprocess.run(

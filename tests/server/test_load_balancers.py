@@ -42,6 +42,7 @@ RETRYABLE = CONFLICTS | {"53000", "57P03"}
 pytestmark = [
     pytest.mark.process,
     pytest.mark.skipif(not (HAPROXY and PGBOUNCER), reason="haproxy or pgbouncer is not installed"),
+    pytest.mark.slow,
 ]
 
 
@@ -197,7 +198,6 @@ def is_ready(node):
         return response.status == 200
 
 
-@pytest.mark.breadth(reason="It restarts a whole cluster behind two outside programs.")
 def test_clients_of_both_balancers_log_in_cancel_and_survive_a_rolling_restart(cluster, urls):
     """This is one test, because each worker that ran a part of it would start its own cluster."""
     for url in urls:
@@ -255,7 +255,6 @@ def vanish(connection):
         sock.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("HP", 1, ctypes.addressof(drop_all)))
 
 
-@pytest.mark.breadth(reason="It waits for 40 seconds.")
 def test_vanished_clients_of_both_balancers_lose_their_locks(cluster, urls):
     with ExitStack() as stack:
         for account, url in enumerate(urls * 2):

@@ -40,6 +40,7 @@ def value_of(node, sample):
     return float(re.search(rf"^{re.escape(sample)} (.*)", scrape(node), re.MULTILINE)[1])
 
 
+@pytest.mark.slow
 def test_alerts_and_dashboard_use_only_existing_metrics_and_every_histogram(node):
     (group,) = yaml.safe_load((FILES / "alerts.yaml").read_text())["groups"]
     panels = json.loads((FILES / "dashboard.json").read_text())["panels"]
@@ -69,6 +70,7 @@ def test_metrics_have_their_types_and_measure_the_disk(node):
     )
 
 
+@pytest.mark.slow
 def test_logged_duration_includes_all_rows_of_copy_and_of_a_streamed_result(node, connection):
     connection.execute("CREATE TABLE copied (v int, slept text DEFAULT pg_sleep(0.2)::text)")
     with connection.cursor().copy("COPY copied (v) FROM STDIN") as copy:

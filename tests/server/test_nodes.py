@@ -17,6 +17,8 @@ from txndb.shell.cli import main
 from txndb.testing.world import SimulatedCluster
 from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
 
+pytestmark = pytest.mark.slow
+
 
 def node(*arguments, code=0):
     result = CliRunner().invoke(main, ["node", *map(str, arguments)], catch_exceptions=False)
@@ -104,6 +106,7 @@ def test_login_error_without_a_quorum_lists_the_unreachable_nodes_and_suggests_r
         world.connect(1).close()
 
 
+@pytest.mark.quick
 def test_data_directory_cannot_be_reopened_after_corruption_is_detected(tmp_path):
     async def report_corruption():
         env = RealEnvironment(data, make_time_source("auto"), NoPeers(), fatal=lambda error: None)

@@ -9,6 +9,8 @@ import pytest
 
 from txndb.tools.localcluster import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.process
 def test_notification_is_delivered_immediately_unless_the_listener_is_in_a_transaction(

@@ -18,7 +18,7 @@ from txndb.server.main import ReadyInfo
 from txndb.server.peers.handshake import MAGIC
 from txndb.tools.localcluster import LocalNode
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 CONNECTIONS = 10
 FILES = descriptors.RESERVED + CANCELS_MAX + 2 * CONNECTIONS
@@ -106,6 +106,7 @@ def test_oldest_idle_http_connection_is_closed_when_the_connection_limit_is_exce
         assert b"200 OK" in others[0].recv(1000)
 
 
+@pytest.mark.quick
 def test_data_files_get_half_of_the_spare_descriptors_and_a_store_with_too_many_is_reported(
     tmp_path, monkeypatch
 ):

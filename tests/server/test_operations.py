@@ -20,6 +20,8 @@ from txndb.tls.authority import files_of, new_node, save
 from txndb.tools.keyring import Keyring
 from txndb.tools.localcluster import HOST, LocalCluster, wait_replicated
 
+pytestmark = pytest.mark.slow
+
 MARK = "a confidential payment"
 PAYMENTS_PER_CONNECTION = 20
 LOCATION = "s3://backups/cluster"
@@ -76,7 +78,6 @@ def take_scheduled_backup(node):
     wait_until(lambda: value(node, f"{SUCCEEDED} AND created > '{began}'"), bound_s=150)
 
 
-@pytest.mark.breadth(reason="It waits for a schedule that runs once a minute.")
 @pytest.mark.process
 def test_backups_rotations_and_a_replacement_give_clients_no_error(tmp_path, object_store):
     keyring = Keyring(tmp_path / "certs")

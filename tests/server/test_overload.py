@@ -12,6 +12,8 @@ from txndb import aio
 from txndb.client.errors import OperationalError
 from txndb.tools.localcluster import LocalCluster, LocalNode
 
+pytestmark = pytest.mark.slow
+
 CLIENTS, ROUNDS = 12, 5
 ADD = "UPDATE t SET v = v + 1 WHERE k = %s"
 

@@ -11,6 +11,8 @@ from txndb.cluster.wire.packets import PACKET_HEADER, PacketReader, encode_packe
 from txndb.exceptions import CorruptionError, ProtocolError, RetryError, SqlError
 from txndb.server.peers.handshake import decode_hello, decode_welcome
 
+pytestmark = pytest.mark.slow
+
 
 @given(st.lists(st.lists(st.binary(max_size=40), min_size=1, max_size=5), max_size=6), st.integers(1, 60))
 def test_packet_decoding_does_not_depend_on_chunk_boundaries(packets: list[list[bytes]], piece: int) -> None:
@@ -53,6 +55,7 @@ def test_malformed_handshake_raises_only_protocol_error(frame: bytes) -> None:
             assert "malformed" in e.message
 
 
+@pytest.mark.quick
 def test_errors_sent_between_nodes_keep_their_class_and_fields() -> None:
     for error in (
         RetryError("a", detail="b", hint="c"),

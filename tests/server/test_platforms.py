@@ -14,7 +14,10 @@ import pytest
 import txndb
 from txndb.host import platform
 
-pytestmark = pytest.mark.skipif(not platform.LINUX, reason="these tests imitate other platforms on Linux")
+pytestmark = [
+    pytest.mark.skipif(not platform.LINUX, reason="these tests imitate other platforms on Linux"),
+    pytest.mark.slow,
+]
 RUNNER = Path(__file__).with_name("other_platform.py")
 CLIENT = """
 import asyncio, txndb, txndb.aio
@@ -86,6 +89,7 @@ def test_starting_a_node_on_windows_fails_with_a_clear_error(arguments):
     assert result.returncode == 1 and "a txndb node does not run on Windows" in result.stderr
 
 
+@pytest.mark.quick
 def test_host_id_depends_on_the_hostname_outside_linux(monkeypatch):
     monkeypatch.setattr(platform, "LINUX", False)
     here = platform.host_id()
@@ -93,6 +97,7 @@ def test_host_id_depends_on_the_hostname_outside_linux(monkeypatch):
     assert here and here != platform.host_id()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("code, is_raised", [(errno.ENOTSUP, False), (errno.EIO, True)])
 def test_macos_falls_back_to_plain_fsync_only_if_fullfsync_is_unsupported(monkeypatch, code, is_raised):
     def fail(descriptor, command):

@@ -67,6 +67,7 @@ def test_worker_is_reused_counts_towards_the_budget_and_ends_when_idle(monkeypat
     assert not with_pool(work)
 
 
+@pytest.mark.slow
 def test_task_of_a_dead_worker_is_repeated_once_and_then_runs_in_place():
     die_in_a_worker = partial(
         eval, f"__import__('os').getpid() == {os.getpid()} or __import__('os')._exit(9)", {}
@@ -81,6 +82,7 @@ def test_task_of_a_dead_worker_is_repeated_once_and_then_runs_in_place():
     assert len(with_pool(work)) == 3
 
 
+@pytest.mark.slow
 def test_canceled_task_ends_its_worker_and_does_not_answer_the_next_one():
     async def work(pool, memory):
         pid = await pool.run(os.getpid)
@@ -136,6 +138,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 def test_worker_ends_with_its_node():
     # The worker shares the node's standard error, so this returns only when both have ended.
     done = subprocess.run(

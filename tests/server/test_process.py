@@ -25,7 +25,7 @@ from txndb.server.main import ReadyInfo
 from txndb.testing.cluster import free_port
 from txndb.tools.localcluster import START_TIMEOUT_S, LocalCluster, LocalNode
 
-pytestmark = [pytest.mark.process, pytest.mark.new_interpreter]
+pytestmark = [pytest.mark.process, pytest.mark.new_interpreter, pytest.mark.slow]
 
 
 @pytest.fixture

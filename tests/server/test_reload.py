@@ -15,7 +15,10 @@ from txndb.server.main import ReadyInfo
 from txndb.tools.keyring import Keyring
 from txndb.tools.localcluster import LocalCluster
 
+pytestmark = pytest.mark.slow
 
+
+@pytest.mark.quick
 def test_only_a_superuser_may_reload_and_an_embedded_node_has_no_files():
     with txndb.connect(":memory:", autocommit=True) as connection:
         loaded = "SELECT pg_reload_conf(), pg_conf_load_time() - pg_postmaster_start_time() = '0'"
@@ -44,7 +47,6 @@ def test_nodes_survive_sighup_and_report_files_that_they_cannot_use(tmp_path):
 
 
 @pytest.mark.process
-@pytest.mark.breadth(reason="The gate checks SIGHUP on a running node, and this starts further processes.")
 @pytest.mark.parametrize("processes", [1, 2])
 def test_sighup_does_not_disturb_a_stopping_node(tmp_path, processes):
     with LocalCluster(tmp_path, 1, [f"--processes={processes}"]) as cluster:

@@ -13,7 +13,7 @@ from tests.support.pgwire.raw_client import Raw, values
 from txndb.pgwire import frontend
 from txndb.tools.localcluster import LocalCluster
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 IDS = list(range(1, 2501))
 UPDATE = "UPDATE t SET v = v + 1 RETURNING id"

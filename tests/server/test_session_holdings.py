@@ -178,6 +178,7 @@ def _add(client: Raw, request: bytes) -> str:
     return error_in(client.put(request if request[:1] == b"Q" else request + frontend.SYNC)).get("C", "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", HOLDINGS)
 def test_session_that_accumulates_too_much_gets_an_error_and_continues(server: Server, name: str) -> None:
     beginning, request, _ = HOLDINGS[name]
@@ -196,6 +197,7 @@ def test_session_that_accumulates_too_much_gets_an_error_and_continues(server: S
     assert [run(client, sql) for sql in ("ROLLBACK", "DISCARD ALL", HALF_OF_IT)] == [""] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(HOLDINGS.keys() - {"channels"}))
 def test_idle_session_that_holds_the_most_ends_when_another_role_needs_memory(
     server: Server, name: str
@@ -248,6 +250,7 @@ def test_busy_session_loses_its_statement_first_and_ends_if_that_has_freed_nothi
         assert (error["S"], error["C"]) == (severity, "53200")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "statement",
     [
@@ -269,6 +272,7 @@ def test_advisory_locks_count_against_the_budget(server: Server) -> None:
     assert run(client, "SELECT count(pg_advisory_lock(g)) FROM generate_series(1, 100) g") == "53200"
 
 
+@pytest.mark.slow
 def test_listener_whose_notifications_do_not_fit_loses_its_connection(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -330,6 +334,7 @@ def test_session_with_an_unread_result_ends_when_another_role_needs_memory(serve
 SPILLED = "DECLARE c{} CURSOR WITH HOLD FOR SELECT repeat('x', 100000) || g FROM generate_series(1, 8) g"
 
 
+@pytest.mark.slow
 def test_idle_cursors_spill_all_their_rows_and_share_one_file_descriptor(server: Server) -> None:
     client = server.client()
     before = len(os.listdir("/dev/fd"))
@@ -358,6 +363,7 @@ def test_shortage_of_scratch_space_falls_on_the_role_with_the_most(
     assert "temporary files" in error["D"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("max_rows", "code", "stored_count"), [(1000, "53200", 0), (5, "", 1200)])
 def test_statement_whose_returned_rows_do_not_fit_does_not_commit(
     server: Server, max_rows: int, code: str, stored_count: int

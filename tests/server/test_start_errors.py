@@ -31,6 +31,7 @@ def start(*options: str) -> tuple[int, str]:
     return done.exit_code, done.stderr
 
 
+@pytest.mark.slow
 def test_a_data_directory_in_use_is_refused(tmp_path: Path) -> None:
     """`txndb start` exits with a one-line error that gives the id of the process that is using the data directory.
 
@@ -196,6 +197,7 @@ def test_multi_line_error_is_formatted_as_one_line() -> None:
     assert explain(error) == "refused Is it running?. See there."
 
 
+@pytest.mark.slow
 def test_empty_node_off_loopback_does_not_start_without_init(tmp_path) -> None:
     """The host 127.1 is on loopback, but the node cannot tell."""
     addresses = ("--sql", "127.1:0", "--rpc", "127.0.0.1:0", "--http", "127.0.0.1:0")

@@ -109,7 +109,7 @@ def first_error(messages):
     return next((message.fields["C"] for message in messages if isinstance(message, ErrorResponse)), None)
 
 
-@pytest.mark.each_value_in_gate
+@pytest.mark.slow
 @pytest.mark.parametrize("name", KINDS)
 @pytest.mark.parametrize("route", ROUTES)
 def test_statement_behaves_the_same_on_every_execution_path(database, route, name):

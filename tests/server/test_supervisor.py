@@ -61,6 +61,7 @@ def machine(tmp_path):
         node.stop()
 
 
+@pytest.mark.slow
 def test_worker_processes_share_a_sql_address_are_restarted_if_killed_and_stop_together(machine):
     assert (machine.info.nodes, machine.info.pid) == ((1, 2), machine.process.pid)
     assert gateways(machine) == {1, 2}
@@ -107,7 +108,7 @@ def test_worker_processes_share_a_sql_address_are_restarted_if_killed_and_stop_t
     assert "holds the data of 2 processes" in start_error(machine)
 
 
-@pytest.mark.breadth(reason="The gate has another test that kills and stops worker processes.")
+@pytest.mark.slow
 def test_worker_processes_exit_with_a_killed_supervisor_and_one_can_be_decommissioned_after_restart(machine):
     query(machine, "CREATE TABLE t AS SELECT 7")
     assert "is in use by another node" in start_error(machine, "--processes", "2", "--sql", "127.0.0.2")

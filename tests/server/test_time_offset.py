@@ -14,6 +14,8 @@ from txndb.shell.time_offset import time_offset
 from txndb.testing.cluster import faked_clock, faketime_library, write_offset
 from txndb.tools.localcluster import HOST, LocalNode, free_port
 
+pytestmark = pytest.mark.slow
+
 DAY_S = 86_400
 
 

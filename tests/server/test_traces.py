@@ -97,6 +97,7 @@ def statements_of(receiver, trace, count):
     return statements()
 
 
+@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize("cursor_factory", [psycopg.Cursor, psycopg.ClientCursor], ids=["extended", "simple"])
 def test_sampled_statements_and_their_commit_are_exported_without_values(node, receiver, cursor_factory):
@@ -125,6 +126,7 @@ def test_sampled_statements_and_their_commit_are_exported_without_values(node, r
     assert all(steps[:6]) and any(name.endswith("log round") for name in steps[3])
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_only_the_longest_steps_of_a_statement_are_exported(node, receiver):
     trace = secrets.token_hex(16)
@@ -136,6 +138,7 @@ def test_only_the_longest_steps_of_a_statement_are_exported(node, receiver):
     assert sum(span.trace == trace for span in receiver.spans) == 1 + STEPS_MAX
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_collector_that_hangs_or_refuses_holds_up_neither_statements_nor_the_shutdown(tmp_path):
     with Receiver() as receiver, LocalCluster(tmp_path, 1, ["--otlp-endpoint", receiver.url]) as cluster:

@@ -188,6 +188,7 @@ def test_peer_is_reached_once_its_invalid_hostname_is_replaced_by_a_valid_addres
     run(scenario)
 
 
+@pytest.mark.slow
 def test_full_send_queue_drops_frames_and_counts_them() -> None:
     async def scenario() -> None:
         a, b = await pair()
@@ -234,6 +235,7 @@ def test_handshakes_and_rpcs_are_rejected_until_the_node_has_joined_a_cluster() 
     run(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "garbage",
     [

@@ -8,7 +8,6 @@ from functools import cache
 import pytest
 
 import txndb
-from tests.support.breadth import only_in_gate
 from tests.support.releases import RELEASES, extract
 from tests.support.waiting import wait_until
 from txndb.exceptions import StoreError
@@ -166,15 +165,18 @@ def test_rolling_upgrade_and_rollback_fail_no_client_of_another_node(tmp_path, s
     assert cluster.query(1, "INSPECT DATABASE") == []
 
 
-@pytest.mark.parametrize(
-    "version",
-    only_in_gate(
-        (min(OLD_VERSIONS), PREVIOUS_VERSION),
-        (*OLD_VERSIONS, PREVIOUS_VERSION),
-        reason="The gate upgrades from the oldest release, and from the previous one before it was finalized.",
-    ),
-)
+@pytest.mark.parametrize("version", [min(OLD_VERSIONS), PREVIOUS_VERSION])
 def test_older_cluster_is_upgraded_as_a_whole_and_shuts_out_an_old_node(tmp_path, stack, release, version):
+    upgrade_as_a_whole(tmp_path, stack, release, version)
+
+
+@pytest.mark.long(reason="Another test upgrades from the oldest release, and from the previous one.")
+@pytest.mark.parametrize("version", sorted(OLD_VERSIONS)[1:])
+def test_cluster_of_each_release_between_is_upgraded_as_a_whole(tmp_path, stack, release, version):
+    upgrade_as_a_whole(tmp_path, stack, release, version)
+
+
+def upgrade_as_a_whole(tmp_path, stack, release, version):
     cluster = Cluster(tmp_path, stack, release(version))
     held = ("--hold-version", str(version - 1)) if version == PREVIOUS_VERSION else ()
     cluster.found(*held)

@@ -10,7 +10,6 @@ import psycopg
 import pytest
 
 import txndb
-from tests.support.breadth import only_in_gate
 from tests.support.waiting import wait_until
 from txndb import aio
 from txndb.client import routing
@@ -156,10 +155,9 @@ def test_an_sql_address_that_no_client_can_reach_is_refused(text):
         parse_advertise_sql(text)
 
 
+@pytest.mark.slow
 @pytest.mark.process
-@pytest.mark.parametrize(
-    "has_tls", only_in_gate([True], [False, True], reason="The gate makes the same checks over TLS.")
-)
+@pytest.mark.parametrize("has_tls", [False, True])
 def test_the_supervisor_passes_a_connection_to_the_node_that_it_names(tmp_path, has_tls):
     keyring = Keyring(tmp_path / "certs") if has_tls else None
     machine = LocalNode(1, tmp_path, ["--processes", "2"], keyring=keyring)
@@ -208,6 +206,7 @@ def cluster(tmp_path_factory):
         yield started
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_the_driver_connects_to_the_leaseholder_and_reads_the_view_once(cluster, monkeypatch):
     url = cluster.nodes[0].url_with(sslmode="verify-full")
@@ -236,6 +235,7 @@ def test_the_driver_connects_to_the_leaseholder_and_reads_the_view_once(cluster,
         txndb.connect(url, route=("nowhere", 7))
 
 
+@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize("fault", ["closed port", "foreign cluster", "name not in the certificate"])
 def test_the_driver_falls_back_to_the_given_address(cluster, fault, monkeypatch):
@@ -255,6 +255,7 @@ def test_the_driver_falls_back_to_the_given_address(cluster, fault, monkeypatch)
         assert value_of(txndb.connect(cluster.nodes[1].url_with(host="127.1"))) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_the_driver_uses_the_given_address_if_the_view_cannot_be_read(cluster, monkeypatch):
     async def refuse(wire, tablespace):
@@ -294,6 +295,7 @@ def run_tpcc(url, after_load=lambda: None):
     return [client.node for client in clients]
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_tpcc_colocates_its_warehouses_and_moves_their_clients_to_the_leaseholder(cluster):
     url = cluster.nodes[0].url
@@ -304,7 +306,7 @@ def test_tpcc_colocates_its_warehouses_and_moves_their_clients_to_the_leaseholde
     assert run(url, f"{outside} 'bench_warehouses'") == [("bench_item",)]
 
 
-@pytest.mark.breadth(reason="The gate runs TPC-C on its own tables.")
+@pytest.mark.slow
 @pytest.mark.process
 def test_tpcc_runs_on_the_tables_of_older_releases(tmp_path):
     with LocalCluster(tmp_path, 1, ["--store", "memory"]) as single:
@@ -312,7 +314,6 @@ def test_tpcc_runs_on_the_tables_of_older_releases(tmp_path):
         assert all(run_tpcc(url, lambda: run(url, "ALTER TABLE bench_payment_history DROP h_id")))
 
 
-@pytest.mark.breadth(reason="The gate runs TPC-C on txndb.")
 @pytest.mark.process
 def test_tpcc_runs_on_postgresql(postgres_url):
     run(postgres_url, "CREATE DATABASE tpcc")

@@ -111,6 +111,7 @@ def test_script_error_reports_its_file_and_line(run: Run, script: str | bytes, e
     assert run(script)[1].startswith(expected_error)
 
 
+@pytest.mark.slow
 def test_backslash_d_commands_and_help_print_the_expected_sections(run: Run) -> None:
     output, _ = run('\\dn\n\\du\n\\pset format aligned\n\\d+ people\n\\d "Pets"\n\\d+ names\nhelp')
     wanted = ("public,", "Superuser", "in full", "Referenced by", "Foreign-key", "View definition", "\\watch")
@@ -155,6 +156,7 @@ def test_shell_restores_a_pg_dump_script(run: Run, postgres_url: str) -> None:
     assert output.endswith("a zoo,a;\\q\n"), messages
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("typed", "offered"),
     [
@@ -264,6 +266,7 @@ def test_backslash_df_and_dx_list_functions_and_extensions(run):
     ]
 
 
+@pytest.mark.slow
 def test_backslash_df_takes_modifiers_argument_types_and_regular_expressions(run):
     expected = {
         "\\dfp": ["pr"],
@@ -298,6 +301,7 @@ def test_describe_command_refuses_what_it_cannot_match(run, command, message):
     assert message in run(command)[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("columns", "options", "data", "fields"),
     [
@@ -336,6 +340,7 @@ def test_history_file_omits_every_spelling_of_a_password(tmp_path, monkeypatch, 
     assert path.read_text() == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("order", "data", "loaded", "warning"),
     [
@@ -389,6 +394,7 @@ def test_backslash_h_shows_the_syntax_of_a_statement(run: Run) -> None:
     assert 'no help on "create nonsense"' in messages
 
 
+@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.skipif(not shutil.which("psql"), reason="needs psql")
 def test_types_and_definitions_are_shown_as_by_psql(node_url: str) -> None:
@@ -451,6 +457,7 @@ def test_gset_stores_exactly_one_row_in_variables(run: Run) -> None:
         assert not output and problem in messages
 
 
+@pytest.mark.slow
 def test_listings_show_sizes_and_settings(run: Run) -> None:
     for command in ("\\dt+ people", "\\di+", "\\d+", "\\l+ defaultdb"):
         assert re.search(r",Size.*,\d+ (bytes|kB)", run(command)[0], re.DOTALL), command

@@ -27,6 +27,7 @@ def load(data: bytes, options: str = "FORMAT csv, HEADER match") -> Result:
     return CliRunner().invoke(main, ["sql", ":memory:", "--format", "csv", *arguments], input=data)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "data",
     [
@@ -81,6 +82,7 @@ def test_wrong_or_missing_byte_order_mark_gives_a_specific_error(
     assert refused.stderr.splitlines()[0] == f"ERROR:  {message}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("data", "options", "hint"),
     [

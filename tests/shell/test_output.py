@@ -33,6 +33,7 @@ def test_statements_end_at_semicolons_outside_quotes(text: str, statements: list
     assert cut(text) == (statements, rest)
 
 
+@pytest.mark.slow
 @given(st.text(alphabet="a;'\"$-/*\n \\E", max_size=40))
 def test_splitting_arbitrary_text_into_statements_keeps_the_unterminated_remainder(text: str) -> None:
     statements, rest = cut(text)

@@ -115,6 +115,7 @@ def test_timing_and_expanded_display_can_be_set_or_toggled(server: Serving) -> N
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["stdin", "file"])
 def test_invalid_utf8_input_gives_a_one_line_error(server: Serving, tmp_path: Path, way: str) -> None:
     script = tmp_path / "script.sql"
@@ -136,6 +137,7 @@ def test_json_output_keeps_duplicate_columns_and_quotes_non_json_values() -> Non
     assert none.stdout == "[\n]\n"
 
 
+@pytest.mark.slow
 def test_cli_help_lists_subcommands_and_heavy_modules_are_imported_lazily() -> None:
     code = "import sys, txndb.shell.cli, txndb.shell.main; sys.exit(any(map(sys.modules.get, sys.argv[1:])))"
     assert (
@@ -194,6 +196,7 @@ def terminal(server: Serving, tmp_path: Path) -> Iterator[Terminal]:
     shell.close()
 
 
+@pytest.mark.slow
 def test_interactive_session_supports_prompts_ctrl_c_and_history(
     server: Serving, terminal: Terminal, tmp_path: Path
 ) -> None:
@@ -227,6 +230,7 @@ def test_interactive_session_supports_prompts_ctrl_c_and_history(
     assert "SELECT 40 +" in (tmp_path / "history").read_text()
 
 
+@pytest.mark.slow
 def test_interactive_shell_accepts_typed_copy_data_and_backslash_commands_in_mid_statement(
     server: Serving, terminal: Terminal
 ) -> None:
@@ -251,6 +255,7 @@ def test_interactive_shell_accepts_typed_copy_data_and_backslash_commands_in_mid
     terminal.expect(f"{prompt}>")
 
 
+@pytest.mark.slow
 def test_shell_reports_the_lost_transaction_and_resets_its_prompt_after_a_disconnect(
     server: Serving, terminal: Terminal
 ) -> None:

@@ -26,6 +26,7 @@ def test_no_command_creates_a_database_for_a_name_without_a_path(command, name, 
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 def test_only_sql_and_restore_create_a_database_at_a_path(tmp_path, monkeypatch):
     def run(line):
         return CliRunner().invoke(main, line.split(), input="").exit_code

@@ -75,6 +75,7 @@ def test_finding_shows_the_transaction_and_the_overlapping_migrations() -> None:
     assert "TRUNCATE" not in text
 
 
+@pytest.mark.slow
 def test_every_request_succeeds_and_is_counted() -> None:
     options = Request(workload="application", faults="none", nodes=3, seconds=1.0, operations=200).options(2)
     options = msgspec.structs.replace(options, clients=2, workload_parameters=(("migrators", 0),))

@@ -13,7 +13,6 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 import txndb
-from tests.support.breadth import only_in_gate
 from tests.support.ranges.canaries import canaries_of
 from txndb.sim.broken import BROKEN
 from txndb.sim.canaries import (
@@ -30,15 +29,13 @@ from txndb.sim.canaries import (
 from txndb.sim.cli import command
 from txndb.sim.run import Request
 
-IN_GATE = "T2 S1 G1 stale-lease ack-before-persist L2 P1 M4 K8 A1 D11 U4 I1-catalog B2 Q4 Z6 J22 O10"
-"""The gate runs these canaries, and `make release-check` runs the others."""
-
 
 def test_canary_list_and_bug_injection_patches_cover_the_same_safety_rules() -> None:
     assert set(BROKEN) == {canary.rule for canary in CANARIES}
     assert len(CANARIES) == len(BROKEN)
 
 
+@pytest.mark.slow
 def test_phrases_used_to_classify_violations_still_occur_in_the_source_code() -> None:
     paths = [path for path in Path(txndb.__file__).parent.rglob("*.py") if path.parent.name != "canaries"]
     source = "".join(path.read_text(encoding="utf-8") for path in paths)
@@ -50,6 +47,7 @@ def test_every_bug_injection_patch_replaces_an_existing_attribute() -> None:
     assert [variant for variant in variants if variant.get() is variant.value] == []
 
 
+@pytest.mark.slow
 def test_production_code_does_not_mention_canaries() -> None:
     root = Path(txndb.__file__).parent
     product = [
@@ -100,6 +98,7 @@ def test_failed_check_is_identified_from_the_violation_message(violation: str, b
     assert check_of(violation, "bank") == by
 
 
+@pytest.mark.slow
 def test_seeds_without_a_relevant_workload_are_counted_as_not_detecting_the_canary() -> None:
     canary = Canary("D3", "broken", workloads=("no such workload",))
     assert [look.by for look in hunt(canary, Request(), range(1, 500), 1)] == [""] * 499
@@ -113,7 +112,7 @@ def test_canary_can_be_limited_to_seeds_that_run_racing_schema_changes() -> None
     assert True in racing and False in racing
 
 
-@pytest.mark.breadth(reason="It tests a checker of the simulator, which few changes concern.")
+@pytest.mark.slow
 def test_checker_of_the_selected_workload_catches_the_canary() -> None:
     asked = ["--rule", "sequence-unlocked", "--workload", "unique-ids", "--catches", "1", "--seeds-max", "20"]
     done = CliRunner().invoke(main, [*asked, "--seconds", "1"])
@@ -121,14 +120,8 @@ def test_checker_of_the_selected_workload_catches_the_canary() -> None:
     assert "| checker of unique-ids |" in done.stdout
 
 
-@pytest.mark.parametrize(
-    "rule",
-    only_in_gate(
-        IN_GATE.split(),
-        [canary.rule for canary in CANARIES if canary.scene],
-        reason="A canary tests the simulator, and the gate runs a sample from each layer.",
-    ),
-)
+@pytest.mark.long(reason="Canaries test the simulator, whose checks also run in other tests.")
+@pytest.mark.parametrize("rule", [canary.rule for canary in CANARIES if canary.scene])
 def test_canary_is_caught_in_its_scene_by_the_check_that_it_names(rule):
     canary = next(one for one in CANARIES if one.rule == rule)
     results = list(hunt(canary, Request(), range(1, 21), catches=1))
@@ -143,6 +136,7 @@ def test_every_canary_names_either_a_check_or_a_script_that_must_fail():
             assert canary.rule in canaries_of(Path(__file__).parents[1] / "golden" / f"{canary.script}.txt")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [[], ["--workload", "bank"]], ids=["scene", "ordinary seed"])
 def test_patch_that_no_longer_fits_the_code_is_not_caught(monkeypatch, options):
     monkeypatch.setitem(BROKEN, "T3", [BROKEN["T3"][0]._replace(value=lambda: None)])

@@ -11,13 +11,14 @@ from random import Random
 import msgspec
 import pytest
 
-from tests.support.breadth import first_seeds_in_gate
 from tests.support.sql.harness import Database, rows, run_async
 from txndb.exceptions import InFailedTransactionError, QueryCanceledError, SqlError
 from txndb.sim.messages import ExtendedSession
 from txndb.sim.run import NODE_PARTS, Request, load_parts
 from txndb.sim.world import World
 from txndb.sql.session.session import Session
+
+pytestmark = pytest.mark.slow
 
 SEEDS = range(24)
 """The seeds for the client's random choice of protocol messages.
@@ -34,7 +35,7 @@ async def _two_sessions() -> tuple[Session, Session]:
     return session, await database.session()
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(4, SEEDS))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_statements_between_begin_and_commit_form_one_transaction(seed: int) -> None:
     async def run() -> None:
         session, other = await _two_sessions()
@@ -75,7 +76,7 @@ def test_slow_reader_fetches_a_consistent_result_in_parts() -> None:
     )
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(4, SEEDS))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_no_statement_runs_after_the_client_disconnects(seed: int) -> None:
     async def run() -> None:
         session, other = await _two_sessions()
@@ -90,8 +91,7 @@ def test_no_statement_runs_after_the_client_disconnects(seed: int) -> None:
     run_async(run())
 
 
-@pytest.mark.each_value_in_gate
-@pytest.mark.parametrize("seed", first_seeds_in_gate(4, SEEDS))
+@pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
 def test_failed_transaction_rejects_statements_until_it_ends(seed: int, end: str) -> None:
     async def run() -> None:
@@ -122,7 +122,6 @@ def _violation(workload: str, seed: int = 1) -> str:
     )
 
 
-@pytest.mark.breadth(reason="It tests a checker of the simulator, which few changes concern.")
 def test_portal_that_sees_later_writes_of_its_transaction_is_detected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -135,7 +134,6 @@ def test_portal_that_sees_later_writes_of_its_transaction_is_detected(
     assert any("LookError: a portal over SELECT" in _violation("append", seed) for seed in range(1, 21))
 
 
-@pytest.mark.breadth(reason="It tests a checker of the simulator, which few changes concern.")
 def test_simulator_detects_a_statement_batch_that_is_not_atomic(monkeypatch: pytest.MonkeyPatch) -> None:
     assert _violation("bank", seed=3) == ""
     monkeypatch.setattr("txndb.sql.session.session.opens_no_implicit_block", lambda node: True)

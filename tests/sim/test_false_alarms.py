@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from random import Random
 
+import pytest
+
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.exceptions import DiskFullError
 from txndb.sim.application.conditions import Condition, Conditions
@@ -14,6 +16,8 @@ from txndb.sim.operators.jobs import JobActor
 from txndb.sim.options import draw_options
 from txndb.sim.world import World
 from txndb.sql.job_types import backup_job
+
+pytestmark = pytest.mark.slow
 
 
 def test_backup_that_a_full_disk_leaves_without_a_job_is_restored_and_accepted(monkeypatch):
@@ -67,6 +71,7 @@ def test_injected_delay_of_ingests_does_not_apply_to_the_final_checks():
     assert took_us[0] < 1_500_000
 
 
+@pytest.mark.quick
 def test_application_does_not_meet_the_operator_that_wounds_after_milliseconds():
     assert "reference" in draw_options(1, workload="bank", sql=True, colocates=True).database_kinds
     assert "reference" not in draw_options(1, workload="application", sql=True, colocates=True).database_kinds
@@ -92,6 +97,7 @@ def test_node_whose_quota_suffices_need_not_call_itself_slow(monkeypatch):
     assert World(AT_REST.but(lasting="starved").options(1), node_parts()).run().violation == ""
 
 
+@pytest.mark.quick
 def test_machine_that_is_added_between_two_samples_was_starting():
     hosts = LeaseWorld().hosts
     conditions = Conditions()
@@ -114,6 +120,7 @@ def test_node_of_a_job_is_resumed_even_if_the_others_have_no_quorum():
     assert acting.done() and not first.incarnation.paused
 
 
+@pytest.mark.quick
 def test_application_on_slow_disks_has_a_lease_that_outlasts_their_syncs():
     """With seed 17378, two syncs took 0.7 s while half a second was left of a lease of two seconds."""
     options = draw_options(17378, faults="all", seconds=10.0, sql=True)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
+
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.checkers.history import History
 from txndb.sim.clients import Client
@@ -26,6 +28,7 @@ def _reader(world: LeaseWorld, trace: Trace, problems: list[str]) -> PastReader:
     return PastReader(client, 100, trace, problems.append)
 
 
+@pytest.mark.slow
 def test_repeated_historical_read_is_unaffected_by_concurrent_updates() -> None:
     world, trace, problems = LeaseWorld(), Trace(), list[str]()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)", "INSERT INTO t VALUES (1, 0)")
@@ -40,6 +43,7 @@ def test_repeated_historical_read_is_unaffected_by_concurrent_updates() -> None:
     assert problems == []
 
 
+@pytest.mark.slow
 def test_partitions_of_a_table_are_compared_with_a_read_of_the_whole_table() -> None:
     world, trace, problems = LeaseWorld(), Trace(), list[str]()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)", "INSERT INTO t VALUES (1), (2)")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from txndb.sim.canaries.scenes import BANK, HOMES
 from txndb.sim.options import draw_options
 from txndb.sim.run import NODE_PARTS, load_parts
@@ -9,6 +11,7 @@ from txndb.sim.world import World
 from txndb.sql.inspection.homes import HomesCheck
 
 
+@pytest.mark.slow
 def test_workload_completes_every_kind_of_operation():
     world = World(HOMES.options(1), load_parts(NODE_PARTS))
     assert world.run().violation == ""
@@ -16,6 +19,7 @@ def test_workload_completes_every_kind_of_operation():
     assert completed >= {"audit", "contest", "guest", "move", "read", "use", "visit"}
 
 
+@pytest.mark.slow
 def test_random_homes_change_no_result_and_the_final_check_reads_whole_pages(monkeypatch):
     """With pages of a row, each of which crosses regions, a healthy cluster's INSPECT would seem to hang."""
     add, page_sizes = HomesCheck.add, []

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from txndb.sim.canaries.scenes import reclaiming
 from txndb.sim.options import PARENTS, REELECTIONS
 from txndb.sim.run import NODE_PARTS, Request, run_options
@@ -13,6 +15,7 @@ def test_ordinary_seeds_draw_repeated_elections_and_races_for_locks():
     assert {name for one in drawn for name in one.stresses or ()} >= {"late_answers", "hasty_drops"}
 
 
+@pytest.mark.slow
 def test_parents_survive_every_rare_step_of_lock_reclaim():
     missing = {
         "locks were reclaimed",

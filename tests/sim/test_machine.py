@@ -24,6 +24,7 @@ def _put(key: bytes, value: bytes) -> WriteBatch:
     return batch
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(
     st.lists(st.sampled_from(["write", "sync", "crash", "kill", "close"]), min_size=1, max_size=40),

@@ -11,6 +11,8 @@ from txndb.sim.cli import command
 from txndb.sim.options import MANY_RANGES_CAPACITY, ManyRangesOptions, WorldOptions
 from txndb.sim.run import NODE_PARTS, Request, run_options
 
+pytestmark = pytest.mark.slow
+
 RANGE_COUNT = 300
 EVENTS = ("scan", "restart", "restart_all")
 
@@ -31,13 +33,13 @@ def test_scan_and_restarts_cost_no_healthy_node_a_lease_and_service_returns():
     check(scene(*EVENTS))
 
 
-@pytest.mark.breadth(reason="The gate runs the same events one after the other.")
+@pytest.mark.long(reason="Another test runs the same events one after the other.")
 @pytest.mark.parametrize("event", EVENTS)
 def test_each_event_is_survived_by_itself(event):
     check(scene(event))
 
 
-@pytest.mark.breadth(reason="The gate makes the same checks without random faults.")
+@pytest.mark.long(reason="Another test makes the same checks without random faults.")
 @pytest.mark.parametrize("seed", [1, 2, 4])
 def test_all_ranges_answer_in_time_after_random_faults(seed):
     check(Request(seconds=4.0, many_ranges=True).options(seed))
@@ -74,10 +76,12 @@ def test_few_seeds_draw_many_ranges_and_none_against_the_request():
         assert not any(request.options(seed).many_ranges for seed in seeds)
 
 
+@pytest.mark.quick
 def test_command_that_repeats_a_run_names_the_flag():
     assert Request(many_ranges=True).replay_line(1).endswith(" --many-ranges")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("arguments", ["--nodes 5", "--workload ddl", "--colocate", "--short-periods"])
 def test_flag_refuses_options_that_it_would_override(arguments):
     result = CliRunner().invoke(command, f"--many-ranges {arguments}")

@@ -11,6 +11,8 @@ from txndb.sim.options import ELSEWHERE_US, MOVED, Fault
 from txndb.sim.run import NODE_PARTS, Request, load_parts
 from txndb.sim.world import World
 
+pytestmark = pytest.mark.slow
+
 
 def _run() -> tuple[World, str]:
     """Simulate three nodes on one host, and move node 1, which has no `--join` addresses, to another host.
@@ -40,7 +42,7 @@ def test_t1_all_nodes_widen_their_clock_error_bound_after_a_node_moves_to_anothe
         assert host.core.node.clock.error_bound_us >= ELSEWHERE_US
 
 
-@pytest.mark.breadth(reason="It tests a checker of the simulator, which few changes concern.")
+@pytest.mark.long(reason="It is a canary for a checker that other tests run.")
 def test_t1_simulator_detects_a_node_that_does_not_notice_its_move_to_another_host(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -107,6 +107,7 @@ def undisturbed() -> tuple[WorldOptions, str]:
     return options, first
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", sorted(FAULTS))
 def test_every_fault_changes_the_network_traffic(
     kind: str, undisturbed: tuple[WorldOptions, str], monkeypatch: pytest.MonkeyPatch

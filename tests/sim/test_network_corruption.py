@@ -76,6 +76,7 @@ def test_corrupted_error_response_is_reported_as_corruption() -> None:
     net.loop.dispose()
 
 
+@pytest.mark.slow
 def test_nodes_restart_and_serve_queries_despite_corrupted_messages() -> None:
     world = LeaseWorld(seed=3)  # With this seed the nodes run on separate hosts, so they also compare clocks.
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)", "INSERT INTO t VALUES (1, 1)")
@@ -154,6 +155,7 @@ def _same_state(world: LeaseWorld, one: int, other: int) -> bool:
     raise AssertionError("the replicas did not reach the same applied index")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("which", range(4), ids=["header", "chunk", "end", "answer"])
 def test_snapshot_damaged_in_transit_is_rejected_and_resent(
     monkeypatch: pytest.MonkeyPatch, which: int
@@ -179,6 +181,7 @@ def test_snapshot_damaged_in_transit_is_rejected_and_resent(
     assert _same_state(world, leader, away)
 
 
+@pytest.mark.slow
 def test_damaged_snapshot_makes_replicas_diverge_without_frame_checksums(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

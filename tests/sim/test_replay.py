@@ -11,7 +11,6 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from tests.support.breadth import first_seeds_in_gate
 from txndb.exceptions import ProtocolError
 from txndb.sim import replay as replays
 from txndb.sim import soak
@@ -20,6 +19,8 @@ from txndb.sim.options import WorldOptions, draw_options
 from txndb.sim.run import replay_of, run_options, shrunk
 from txndb.sim.shrink import signature
 from txndb.sim.world import Report
+
+pytestmark = pytest.mark.slow
 
 TORN = "tests.support.sim.toy_node:torn_parts"
 TOY = "tests.support.sim.toy_node:toy_parts"
@@ -37,7 +38,7 @@ def _failure() -> tuple[WorldOptions, Report]:
     raise AssertionError("no seed fails")
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, [2, 5, 11]))
+@pytest.mark.parametrize("seed", [2, 5, 11])
 def test_recorded_fault_schedule_reproduces_a_simulation_exactly(seed: int) -> None:
     options = msgspec.structs.replace(_options(seed), database_kinds=("split", "transfer", "restart"))
     report, _ = run_options(options, TORN)
@@ -71,6 +72,7 @@ def test_failing_run_shrinks_to_a_smaller_one_with_the_same_violation() -> None:
     assert again.trace_hash == found.trace_hash
 
 
+@pytest.mark.quick
 def test_violation_signature_ignores_times_and_range_ids() -> None:
     first = signature("[rest, 12.100 s] replicas of range 4 differ: {...}")
     assert first == signature("[verdict, 3 s] replicas of range 77 differ: {'x'}")
@@ -113,7 +115,6 @@ def test_sim_command_shrinks_saves_and_replays_failing_runs(tmp_path: Path) -> N
     assert "the code has changed" not in again.output
 
 
-@pytest.mark.breadth(reason="It runs whole simulations to test one option of a tool.")
 @pytest.mark.parametrize("last", ["c", "q"])
 def test_pdb_option_opens_the_debugger_at_the_violation(tmp_path: Path, last: str) -> None:
     options, report = _failure()
@@ -148,7 +149,6 @@ def test_soak_command_writes_a_report_and_saves_failing_runs(tmp_path: Path) -> 
     assert f"{len(report['violations'])} violations" in result.output
 
 
-@pytest.mark.breadth(reason="It runs whole simulations to test one option of a tool.")
 def test_soak_command_shrinks_only_the_first_run_with_each_kind_of_violation(tmp_path: Path) -> None:
     argv = ["--minutes", "0.05", "--seconds", "1", "--jobs", "1", "--workload", "cycle", "--faults", "none"]
     result = CliRunner().invoke(soak.main, [*argv, "--save", str(tmp_path), "--parts", TORN])

@@ -84,6 +84,7 @@ def test_two_holders_of_one_lease_are_detected() -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stage", ["incoming", "installing"])
 def test_raft_log_is_not_checked_while_a_snapshot_is_replacing_it(
     monkeypatch: pytest.MonkeyPatch, stage: str

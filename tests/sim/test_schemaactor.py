@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
+
 from tests.support.cluster.lease_world import NODES, LeaseWorld
 from txndb.checkers.history import History
 from txndb.encoding.keys import prefix_end
@@ -37,6 +39,7 @@ class Setting:
         return {key for key, _ in self.world.node(1).engine.iterate(b"", b"\xff" * 64)}
 
 
+@pytest.mark.slow
 def test_random_schema_changes_of_every_kind_preserve_the_rows() -> None:
     setting = Setting()
     rng = Random(4)

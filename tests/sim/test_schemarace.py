@@ -17,6 +17,8 @@ from txndb.sim.clients import Client
 from txndb.sim.operators.schemarace import SchemaRace
 from txndb.sim.trace import Trace
 
+pytestmark = pytest.mark.slow
+
 RACES = 4
 
 
@@ -69,6 +71,7 @@ def test_column_that_exists_although_its_ddl_was_rejected_is_detected() -> None:
     assert setting.check() == [f"race: column t.{refused} was refused, but exists"]
 
 
+@pytest.mark.quick
 def test_paused_node_keeps_a_lease_on_a_stale_catalog_if_safety_rule_d3_is_disabled() -> None:
     with pytest.raises(InternalError, match="catalog leases, invariant 7"):
         Setting("D3").run()

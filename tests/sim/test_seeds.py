@@ -14,7 +14,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from tests.support.breadth import first_seeds_in_gate
 from txndb.exceptions import TxndbError
 from txndb.exceptions.sqlstate import SqlState
 from txndb.sim.canaries.scenes import BACKGROUND
@@ -28,6 +27,8 @@ from txndb.sim.world import World
 from txndb.sql.replication import slots
 from txndb.txn.commit import write_set
 
+pytestmark = pytest.mark.slow
+
 KV = "tests.support.sim.kv_node:kv_parts"
 
 
@@ -37,20 +38,22 @@ def _check(request: Request, seed: int) -> None:
     assert report.operations["ok"] > 0
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, [101, 102]))
+@pytest.mark.parametrize("seed", [101, 102])
 def test_transaction_layer_has_no_violations_under_all_faults(seed: int) -> None:
     _check(Request(seconds=3.0, parts=KV), seed)
 
 
-@pytest.mark.parametrize(
-    "seed",
-    [pytest.param(1, marks=pytest.mark.representative), *first_seeds_in_gate(0, range(2, 6))],
-)
-def test_database_has_no_violations_under_all_faults(seed: int) -> None:
+@pytest.mark.quick
+def test_database_has_no_violations_under_all_faults() -> None:
+    _check(Request(seconds=2.0), 1)
+
+
+@pytest.mark.parametrize("seed", range(2, 6))
+def test_database_has_no_violations_with_further_seeds(seed: int) -> None:
     _check(Request(seconds=2.0), seed)
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, [101, 102]))
+@pytest.mark.parametrize("seed", [101, 102])
 def test_ddl_workload_has_no_violations_under_all_faults(seed: int) -> None:
     _check(Request(seconds=3.0, workload="ddl"), seed)
 
@@ -82,7 +85,6 @@ def test_simulator_tolerates_a_failed_cluster_join_while_a_members_clock_is_unsy
     assert refusals
 
 
-@pytest.mark.breadth(reason="It tests a checker of the simulator, which few changes concern.")
 def test_simulator_tolerates_a_slot_whose_creation_takes_longer_than_versions_are_kept(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -129,7 +131,6 @@ def test_commits_spanning_several_raft_entries_have_no_violations_while_ranges_s
     assert report.faults["split"] > 0 and max(entry_counts) > 1
 
 
-@pytest.mark.breadth(reason="The gate checks within one process that a seed repeats.")
 def test_simulation_trace_does_not_depend_on_the_python_hash_seed() -> None:
     hashes = {}
     for hash_seed in ("1", "815"):

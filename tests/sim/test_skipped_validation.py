@@ -9,6 +9,8 @@ import pytest
 from txndb.sim.run import Request, run_seed
 from txndb.sim.watchers.promises import WatchedReplica
 
+pytestmark = pytest.mark.slow
+
 Shape = dict[str, Any]
 COLLECTIONS = (list, dict, set)
 SUMMARIZED = (int, str, bytes, tuple, *COLLECTIONS)
@@ -23,7 +25,6 @@ def _shape(machine: object) -> Shape:
     }
 
 
-@pytest.mark.breadth(reason="It tests a checker of the simulator, which few changes concern.")
 def test_simulator_skips_invariant_checks_only_for_unchanged_replicas(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

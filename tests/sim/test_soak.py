@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 60.0
 
 
@@ -31,7 +33,6 @@ def test_soak_command_prints_its_report_and_stops_its_workers_on_sigterm(tmp_pat
     assert json.loads(report.read_text())["minutes"] == 30
 
 
-@pytest.mark.breadth(reason="It runs whole simulations to test one option of a tool.")
 def test_soak_command_runs_simulations_until_its_time_limit(tmp_path: Path) -> None:
     report = tmp_path / "soak.json"
     command = [sys.executable, "-m", "txndb.sim.soak", "--minutes", "0.05", "--seconds", "0.3", "--jobs", "1"]

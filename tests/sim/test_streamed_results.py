@@ -1,7 +1,11 @@
 """Tests that simulations stream results, although their tables are far smaller than the buffer of a result."""
 
+import pytest
+
 from txndb.sim.canaries.scenes import BANK
 from txndb.sim.run import NODE_PARTS, run_options
+
+pytestmark = pytest.mark.slow
 
 
 def test_bank_adds_up_while_its_results_are_streamed_and_aborted():

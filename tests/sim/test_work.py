@@ -23,6 +23,8 @@ from txndb.sim.situations import LOGGED, SITUATIONS
 from txndb.sim.world import World
 from txndb.sql.session.session import Session
 
+pytestmark = pytest.mark.slow
+
 
 def passed(options):
     report, story = run_options(options, NODE_PARTS, echo=True)
@@ -42,7 +44,6 @@ def test_faults_alternate_with_calm_intervals_and_last_for_the_given_seconds():
     assert report.operations["ok"] >= 200 > report.ok_during_faults > 0
 
 
-@pytest.mark.breadth(reason="It tests a testing tool, of which the gate runs the main path.")
 def test_recorded_schedule_repeats_a_run_with_calm_intervals():
     options = Scene(
         "bank", "kill", "split", seconds=1.5, fault_interval_us=500_000, calm_events=2_000
@@ -68,6 +69,7 @@ def test_soak_stops_after_its_operations_and_lists_what_never_occurred(tmp_path,
     assert "never occurred: a node was declared dead, " in output
 
 
+@pytest.mark.quick
 def test_nodes_still_log_the_phrases_of_the_situations():
     source = "".join(path.read_text() for path in (Path(txndb.__file__).parent / "cluster").rglob("*.py"))
     assert [phrase for phrase in LOGGED.values() if phrase not in source] == []

@@ -10,7 +10,6 @@ import json
 import pytest
 from click.testing import CliRunner, Result
 
-from tests.support.breadth import first_seeds_in_gate
 from tests.support.sim.toy_node import toy_parts
 from txndb.sim.cli import command
 from txndb.sim.nemesis import FAULTS
@@ -25,6 +24,8 @@ from txndb.sim.options import (
 )
 from txndb.sim.world import Report, World
 
+pytestmark = pytest.mark.slow
+
 TOY = "tests.support.sim.toy_node:toy_parts"
 
 
@@ -34,7 +35,7 @@ def _run(seed: int, bug: str = "", workload: str = "", faults: str = "all", seco
 
 
 @pytest.mark.parametrize("workload", WORKLOADS)
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, [1, 2]))
+@pytest.mark.parametrize("seed", [1, 2])
 def test_correct_toy_database_passes_under_all_faults(seed: int, workload: str) -> None:
     report = _run(seed, workload=workload, seconds=6.0)
     assert report.violation == ""
@@ -67,6 +68,7 @@ def test_different_seeds_give_different_traces() -> None:
     assert len({_run(seed, seconds=1).trace_hash for seed in range(1, 5)}) == 4
 
 
+@pytest.mark.quick
 def test_faults_come_only_from_the_requested_categories() -> None:
     used = {category: 0 for category in CATEGORIES}
     for seed in range(60):
@@ -130,6 +132,7 @@ def test_sim_command_exits_1_and_prints_a_replay_command_on_a_violation() -> Non
     assert last == f"{line} --parts tests.support.sim.toy_node:torn_parts"
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "argv", [["--faults", "fire"], ["--faults", "all,net"], ["--seeds", "9-1"], ["--nodes", "2"]]
 )
@@ -137,6 +140,7 @@ def test_sim_command_rejects_invalid_options(argv: list[str]) -> None:
     assert _command(*argv).exit_code == 2
 
 
+@pytest.mark.quick
 def test_a_damaged_machine_is_replaced_only_once_despite_repeated_requests():
     """Regression for simulator seed 7878: each failed start of a damaged machine asked the simulator to replace it,
     and the last request wiped the machine that had already replaced it.

@@ -14,6 +14,8 @@ from tests.support.sql.two_sessions import clients
 from txndb.sql.session.advisory import held
 from txndb.testing.world import SimulatedCluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def world():
@@ -69,6 +71,7 @@ def test_transaction_level_advisory_lock_is_free_as_soon_as_commit_or_rollback_r
                     a("ROLLBACK")
 
 
+@pytest.mark.quick
 def test_lock_timeout_ends_the_wait_when_its_timer_fires_slightly_early(world, monkeypatch) -> None:
     """Event loops round their timers. The waiter must not poll the lock for the remaining fraction of the timeout."""
     timeout = asyncio.timeout

@@ -11,8 +11,7 @@ written to `tests/golden/differences`.
 The simple protocol lifts a statement's literals and the extended protocol does not, so every statement that both can
 send is tested both ways. Where PostgreSQL answers both alike, txndb must too, including the text of an error.
 
-`make test` runs each section in one protocol mode, and the gate runs a sample of them in all three.
-`make release-check` runs the others in all three.
+`make test` runs each section in one protocol mode, and the slow tests run it in all three.
 """
 
 from __future__ import annotations
@@ -20,8 +19,7 @@ from __future__ import annotations
 import re
 import zlib
 from collections import Counter
-from collections.abc import Iterator
-from functools import partial
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import pytest
@@ -35,10 +33,14 @@ from txndb.tools.localcluster import LocalCluster
 
 FILES = sorted((Path(__file__).parent / "postgres").glob("*.txt"))
 SECTIONS = {path: dict(wire.read(path)) for path in FILES}
-FILES_WITH_STATEMENTS_BY_KEY = ("changes", "foreignkeys", "index_expressions", "locking", "sideeffects")
+FILES_WITH_STATEMENTS_BY_KEY = [
+    path
+    for path in FILES
+    if path.stem in ("changes", "foreignkeys", "index_expressions", "locking", "sideeffects")
+]
 WITHOUT_SHORTCUTS = "-c txndb.batch_statements=off"
-SECTIONS_PER_SAMPLE = 60
-OTHER_MODES = pytest.mark.breadth(reason="The gate runs the same statements in one protocol mode.")
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")
@@ -111,36 +113,35 @@ def _quick_mode(name: str, statements: list[wire.Statement]) -> str:
     return modes[zlib.crc32(name.encode()) % len(modes)]
 
 
-def _gate_runs_all_modes(name: str, statements: list[wire.Statement], quick_mode: str) -> bool:
-    """Whether one mode would leave a statement unsent, or the section is in the sample."""
-    if any(not statement.fits(quick_mode) for statement in statements):
-        return True
-    return zlib.crc32(name.encode()) // len(wire.MODES) % SECTIONS_PER_SAMPLE == 0
+def _cases(files: Iterable[Path], *, is_golden: bool) -> Iterator[object]:
+    """Yield the parameters of a test for each section of the files."""
+    for path in files:
+        for name, statements in SECTIONS[path].items():
+            has_difference = any(statement.known == "differs" for statement in statements)
+            marks = [pytest.mark.golden] if is_golden and has_difference else []
+            yield pytest.param(path, name, id=f"{path.stem}-{name}", marks=marks)
 
 
-def _cases(path: Path) -> Iterator[object]:
-    """Yield the parameters of the tests for each section of a file."""
-    for name, statements in SECTIONS[path].items():
-        case = partial(pytest.param, path, name)
-        title = f"{path.stem}-{name}"
-        mode = _quick_mode(name, statements)
-        yield case((mode,), "", id=f"{title}-{mode}", marks=pytest.mark.representative)
-        marks = [pytest.mark.slow]
-        if any(statement.known == "differs" for statement in statements):
-            marks.append(pytest.mark.golden)
-        is_in_gate = _gate_runs_all_modes(name, statements, mode)
-        yield case(wire.MODES, "", id=title, marks=marks if is_in_gate else [*marks, OTHER_MODES])
-        if path.stem in FILES_WITH_STATEMENTS_BY_KEY:
-            title += " without shortcuts"
-            yield case((mode,), WITHOUT_SHORTCUTS, id=f"{title}-{mode}", marks=pytest.mark.slow)
-            yield case(wire.MODES, WITHOUT_SHORTCUTS, id=title, marks=[*marks, OTHER_MODES])
+@pytest.mark.quick
+@pytest.mark.parametrize(("path", "name"), list(_cases(FILES, is_golden=False)))
+def test_statements_match_postgres_in_one_mode(path, name, postgres_records, postgres_mode, request):
+    if postgres_mode is Mode.READ:  # The test of all modes checks or rewrites the same record.
+        mode = _quick_mode(name, SECTIONS[path][name])
+        _compare(path, name, (mode,), "", postgres_records, postgres_mode, request)
 
 
-@pytest.mark.process
-@pytest.mark.parametrize(
-    ("path", "name", "modes", "options"), [case for path in SECTIONS for case in _cases(path)]
-)
-def test_statements_match_postgres(
+@pytest.mark.parametrize(("path", "name"), list(_cases(FILES, is_golden=True)))
+def test_statements_match_postgres_in_all_modes(path, name, postgres_records, postgres_mode, request):
+    _compare(path, name, wire.MODES, "", postgres_records, postgres_mode, request)
+
+
+@pytest.mark.parametrize(("path", "name"), list(_cases(FILES_WITH_STATEMENTS_BY_KEY, is_golden=False)))
+def test_statements_match_postgres_without_shortcuts(path, name, postgres_records, postgres_mode, request):
+    if postgres_mode is Mode.READ:
+        _compare(path, name, wire.MODES, WITHOUT_SHORTCUTS, postgres_records, postgres_mode, request)
+
+
+def _compare(
     path: Path,
     name: str,
     modes: tuple[str, ...],
@@ -149,8 +150,6 @@ def test_statements_match_postgres(
     postgres_mode: Mode,
     request: pytest.FixtureRequest,
 ) -> None:
-    if postgres_mode in (Mode.CHECK, Mode.CHANGED) and (modes != wire.MODES or options):
-        return  # The plain test of all protocol modes checks the same record.
     statements = SECTIONS[path][name]
     record_name = re.sub(r"\W+", "_", name.lower())
     expected = recorded_section(postgres_records, f"{path.stem}/{record_name}", statements)

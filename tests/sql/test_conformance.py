@@ -9,11 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.breadth import only_in_gate
 from tests.support.postgres.records import Mode
 from tests.support.sql import slt
 from tests.support.sql.colocating import colocating_all_tables
 from tests.support.sql.harness import Database, outcome, run_async
+
+pytestmark = pytest.mark.slow
 
 SCRIPTS = sorted(slt.SCRIPTS.glob("*.slt"))
 SHARED = [path for path in SCRIPTS if not path.stem.startswith("txndb_")]
@@ -35,7 +36,7 @@ def test_conformance_script_passes_on_txndb(path: Path) -> None:
 
 @pytest.mark.parametrize(
     "path",
-    only_in_gate(GROUPED[::3], GROUPED, reason="The gate runs this script on ordinary tables."),
+    GROUPED,
     ids=lambda p: p.stem,
 )
 def test_conformance_script_passes_with_every_table_in_a_group(path: Path) -> None:

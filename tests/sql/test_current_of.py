@@ -11,6 +11,8 @@ from txndb.sql.executor import key_changes
 from txndb.sql.plan.row_sources import RowSource, StoredKey
 from txndb.testing.world import SimulatedCluster
 
+pytestmark = pytest.mark.slow
+
 TABLE = "DROP TABLE IF EXISTS t; CREATE TABLE t (k int PRIMARY KEY, v int) {}; INSERT INTO t VALUES (1, 0), (2, 0)"
 LAYOUTS = {
     "plain": "",
@@ -80,6 +82,7 @@ def test_unlocked_row_that_another_transaction_has_changed_is_refused(pair, layo
     assert overlap(pair, "READ COMMITTED", "", "DELETE FROM t WHERE k = 2", LAYOUTS[layout]) == [None, [1]]
 
 
+@pytest.mark.quick
 def test_cursor_of_a_routine_does_not_write_a_replaced_row(pair):
     opening = "DO $$ DECLARE c refcursor = 'c'; BEGIN OPEN c FOR TABLE t; MOVE c; END $$"
     owner, rival = pair
@@ -121,12 +124,14 @@ def test_concurrent_ddl_waits_or_aborts_the_cursor(pair, level):
     assert overlap(pair, level, "", ddl) in (["55P03", [1]], [None, "40001"])
 
 
+@pytest.mark.quick
 def test_row_of_a_truncated_table_is_not_mistaken_for_a_new_one(pair):
     client = pair[0]
     client.prepare(TABLE.format(""), "BEGIN", "DECLARE c CURSOR FOR TABLE t", "MOVE c")
     assert client("TRUNCATE t", "INSERT INTO t VALUES (1, 50)", INCREMENT) in ("55006", "24000")
 
 
+@pytest.mark.quick
 def test_only_changes_ahead_of_the_cursor_count_against_the_limit(pair, monkeypatch):
     monkeypatch.setattr(key_changes, "CHANGES_MAX", 10)
     client = pair[0]

@@ -5,6 +5,8 @@ import pytest
 from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb.sql.catalog.oids import oid_of
 
+pytestmark = pytest.mark.slow
+
 VERSIONS = "SELECT current_setting('txndb.function_version'), current_setting('txndb.stemmer_version')"
 
 
@@ -15,7 +17,6 @@ async def session_in(version):
     return session
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("version", [15, 18])
 @pytest.mark.parametrize(
     ("type_name", "value", "is_revised"),
@@ -123,6 +124,7 @@ def test_versions_follow_the_template_and_change_only_without_tables():
     run_async(scenario())
 
 
+@pytest.mark.quick
 def test_estonian_is_built_in_beside_a_users_configuration():
     pytest.importorskip("Stemmer")
 
@@ -136,6 +138,7 @@ def test_estonian_is_built_in_beside_a_users_configuration():
     run_async(scenario())
 
 
+@pytest.mark.quick
 def test_immutable_function_of_an_older_database_reads_input_as_before():
     async def scenario():
         session = await session_in(15)
@@ -157,7 +160,6 @@ def test_immutable_function_of_an_older_database_reads_input_as_before():
     run_async(scenario())
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("language", ["sql", "plpgsql"])
 @pytest.mark.parametrize(
     ("own_object", "expression"),

@@ -11,6 +11,8 @@ from txndb.sql.session.blocks.schema_locks import SchemaLocks
 from txndb.sql.startup import open_maintenance_session, open_session
 from txndb.testing.world import SimulatedCluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def world():
@@ -37,6 +39,7 @@ def test_drop_waits_five_seconds_and_refuses_unless_forced(world, root):
         user.execute("TABLE kept")
 
 
+@pytest.mark.quick
 def test_drop_succeeds_when_the_last_client_leaves_in_time(world, root):
     core = core_of(world, 2)
     ((shop_id,),) = rows(root, "SELECT oid FROM pg_database WHERE datname = 'shop'")

@@ -12,6 +12,8 @@ import pytest
 import txndb
 from tests.support.sql.cluster_statements import run, state_of
 
+pytestmark = pytest.mark.slow
+
 PARENTS = 6
 
 
@@ -37,6 +39,7 @@ def test_deleting_a_parent_row_waits_for_an_uncommitted_child_row_and_then_fails
     assert state_of(b, "DELETE FROM p WHERE id = 1") == "23503"
 
 
+@pytest.mark.quick
 def test_insert_of_a_child_waits_for_an_uncommitted_parent_delete_and_then_fails(connections) -> None:
     a, b = connections
     run(a, "DELETE FROM p WHERE id = 1")

@@ -14,6 +14,8 @@ from txndb.sql.executor.writes.entries import row_writes
 from txndb.sql.inspection.problems import PROBLEMS_PER_OBJECT_MAX
 from txndb.txn.run import run
 
+pytestmark = pytest.mark.slow
+
 TABLE = """CREATE TABLESPACE g WITH (bucket_count = 2);
     CREATE TABLE t (k int PRIMARY KEY, v int, during int4range) TABLESPACE {place};
     INSERT INTO t SELECT n, n, int4range(n, n + 1) FROM generate_series(1, 3) n"""
@@ -68,7 +70,6 @@ class Store:
         await self.write((self.codec.key_of(row), self.codec.encode(row)))
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("place", ["pg_default", "g", "txndb_reference"])
 @pytest.mark.parametrize("index", INDEXES)
 def test_missing_and_dangling_entries_are_found_and_the_remedy_removes_them(index, place):
@@ -171,6 +172,7 @@ def test_row_that_violates_a_constraint_is_named(ddl, row, expected):
     run_async(scenario())
 
 
+@pytest.mark.quick
 def test_garbage_and_outdated_values_are_reported():
     async def scenario():
         store = await Store.create(f"{PLAIN}; CREATE INDEX i ON t (v) INCLUDE (during)")
@@ -238,6 +240,7 @@ def test_healthy_table_has_no_problems(sql, monkeypatch):
     run_async(scenario())
 
 
+@pytest.mark.quick
 def test_inspection_neither_waits_for_writers_nor_blocks_them_or_ddl():
     async def scenario():
         store = await Store.create(
@@ -296,6 +299,7 @@ def test_remedy_keeps_a_row_that_fails_only_with_other_settings(column):
     run_async(scenario())
 
 
+@pytest.mark.quick
 def test_checks_with_effects_change_nothing():
     async def scenario():
         store = await Store.create(f"{PLAIN}; CREATE SEQUENCE s; ALTER TABLE t ADD CHECK (nextval('s') > 0)")

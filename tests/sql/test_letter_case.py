@@ -5,6 +5,8 @@ import pytest
 from tests.support.sql.harness import Database, error_of, new_session, outcome, rows, run_async
 from txndb.sql.ddl.relations import indexes
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     ("options", "expected"),
@@ -50,6 +52,7 @@ def test_trigram_index_finds_what_a_scan_finds(collation):
     run_async(check())
 
 
+@pytest.mark.quick
 def test_index_over_composite_values_with_a_nondeterministic_collation_is_refused():
     async def check():
         session = await new_session()

@@ -11,6 +11,8 @@ import pytest
 
 from tests.support.sql.harness import Database, outcome, run_async
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = """CREATE TABLE t (k int PRIMARY KEY, v int, tags int[]);
     INSERT INTO t VALUES (1, 1, '{1}'), (2, 1, '{2}'), (3, NULL, '{1}');
     CREATE TABLE heap AS SELECT k, v FROM t;
@@ -182,11 +184,13 @@ def test_writes_obey_the_newer_indexes_and_constraints(sql, expected):
     assert after_snapshot(change, sql, f"{SCHEMA}; {FILL}") == expected
 
 
+@pytest.mark.quick
 def test_own_constraint_says_nothing_about_older_rows():
     sql = "ALTER TABLE t ADD UNIQUE (v); SELECT count(*) FROM heap LEFT JOIN t ON t.v = heap.k"
     assert after_snapshot(FILL, sql) == "40001"
 
 
+@pytest.mark.quick
 def test_cascade_does_not_reach_a_newer_row_that_the_transaction_has_rewritten():
     setup = f"{SCHEMA}; CREATE TABLE child (k int REFERENCES t ON DELETE CASCADE, w int)"
     sql = "ALTER TABLE child ALTER w TYPE text; DELETE FROM t"

@@ -18,6 +18,8 @@ from txndb.exceptions import RetryError
 from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.session import Session
 
+pytestmark = pytest.mark.slow
+
 Pair = tuple[txndb.Connection, txndb.Connection]
 
 
@@ -128,6 +130,7 @@ def test_scan_does_not_see_the_writes_of_a_function_in_its_select_list(
     run_async(scenario())
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("losing", "code", "notices"), [(1, None, 2), (2, "40000", 2)])
 def test_procedure_is_retried_only_before_its_first_commit(
     losing: int, code: str | None, notices: int, monkeypatch: pytest.MonkeyPatch

@@ -11,6 +11,8 @@ from tests.support.postgres.reference import empty_database
 from tests.support.sql.two_sessions import Client, clients
 from txndb.testing.world import SimulatedCluster
 
+pytestmark = pytest.mark.slow
+
 COMMITTED, SERIALIZABLE = "BEGIN ISOLATION LEVEL READ COMMITTED", "BEGIN ISOLATION LEVEL SERIALIZABLE"
 STRENGTHS = ("KEY SHARE", "SHARE", "NO KEY UPDATE", "UPDATE")
 SCHEMA = (
@@ -113,7 +115,6 @@ def test_plain_serializable_read_has_the_same_lock_conflicts_as_select_for_share
         assert answer == (("55P03" if wait == "NOWAIT" else []) if conflict else [1]), (first, strength)
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("begin", [COMMITTED, SERIALIZABLE])
 @pytest.mark.parametrize(
     ("table", "column"), [("parent", "k"), ("parent", "u"), ("parts", "p"), ("part", "p")]
@@ -208,6 +209,7 @@ def test_cascading_foreign_key_action_locks_the_rows_that_it_changes(pair, begin
     assert run_overlapping(pair, share, cascade, begin) == "55P03"
 
 
+@pytest.mark.quick
 def test_skip_locked_with_limit_does_not_lock_the_rest_of_the_table(pair) -> None:
     take = "SELECT k FROM plain ORDER BY v LIMIT 1 FOR UPDATE SKIP LOCKED"
     assert run_overlapping(pair, take, take, SERIALIZABLE) == [2]
@@ -239,11 +241,13 @@ def test_rollback_to_savepoint_releases_only_the_locks_taken_after_the_savepoint
     assert b(COMMITTED, "LOCK plain NOWAIT") is None
 
 
+@pytest.mark.quick
 def test_plpgsql_block_that_catches_an_exception_releases_its_locks_at_read_committed(pair) -> None:
     block = "DO $$ BEGIN UPDATE plain SET v = 0 WHERE k = 1; RAISE 'no'; EXCEPTION WHEN others THEN END $$"
     assert run_overlapping(pair, block, locking("plain", "UPDATE", "NOWAIT")) == [1]
 
 
+@pytest.mark.quick
 def test_lock_table_nowait_does_not_abort_a_younger_transaction_that_holds_a_row_lock(pair) -> None:
     assert (
         run_overlapping(pair, locking("plain", "SHARE"), "LOCK plain NOWAIT", second_is_older=True) == "55P03"

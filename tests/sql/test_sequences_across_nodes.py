@@ -13,6 +13,8 @@ from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.executor.sequences.cache import Counter
 from txndb.testing.world import SimulatedCluster
 
+pytestmark = pytest.mark.slow
+
 NEXT = "SELECT nextval('s')"
 
 
@@ -50,11 +52,13 @@ def test_cached_sequence_values_are_not_skipped_after_their_lease_expires(world,
     assert [client(NEXT) for client in trio] == [[2], [66], [130]]
 
 
+@pytest.mark.quick
 def test_every_node_reports_the_last_sequence_value_that_any_node_used(trio) -> None:
     for client in trio:
         assert client("SELECT last_value FROM s") == client("SELECT last_value FROM pg_sequences") == [129]
 
 
+@pytest.mark.quick
 def test_alter_sequence_increment_continues_from_the_last_value_that_any_node_used(trio) -> None:
     trio[0].prepare("ALTER SEQUENCE s INCREMENT 10")
     assert trio[1](NEXT) == [139]
@@ -65,6 +69,7 @@ def test_one_node_does_not_take_all_values_of_a_short_sequence(trio) -> None:
     assert sorted(client(NEXT)[0] for client in trio * 6) == list(range(1, 19))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("stored", [0, 64, [3, 1, True], [5, 0, False]])
 def test_sequence_counters_stored_by_earlier_versions_are_decoded_correctly(stored) -> None:
     sequence = SequenceDesc(1, 1, 1, "s", start=10, increment=2)

@@ -9,6 +9,8 @@ import pytest
 
 import txndb
 
+pytestmark = pytest.mark.slow
+
 TAKE = "SELECT id FROM jobs WHERE state = 'ready' ORDER BY priority DESC, id LIMIT 1 FOR UPDATE SKIP LOCKED"
 
 
@@ -53,6 +55,7 @@ def test_skip_locked_sees_updates_committed_by_another_session(jobs) -> None:
     assert rows(b, TAKE) == [1]
 
 
+@pytest.mark.quick
 def test_nowait_fails_on_locked_rows_and_sees_own_writes(jobs) -> None:
     a, b = jobs
     with a.cursor() as cursor:

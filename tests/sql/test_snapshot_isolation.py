@@ -111,6 +111,7 @@ def ask_postgres(url, change):
     return answers
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", range(len(CHANGES)))
 def test_statement_after_a_concurrent_change_behaves_as_in_postgres(number, postgres_records, postgres_mode):
     change = CHANGES[number]
@@ -181,6 +182,7 @@ def test_repeatable_read_stays_serializable_without_the_setting():
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["", "READ ONLY"])
 def test_first_query_takes_the_snapshot_and_neither_begin_nor_lock_table_does(mode):
     play(
@@ -241,6 +243,7 @@ def test_deletion_of_another_key_is_no_conflict():
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ddl", "query"),
     [
@@ -269,6 +272,7 @@ def test_other_ddl_after_the_snapshot_leaves_it_readable():
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ddl", "query"),
     [
@@ -315,6 +319,7 @@ def test_upsert_does_not_reach_a_newer_row_that_the_transaction_has_rewritten():
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["DELETE FROM t WHERE k = 20", "INSERT INTO t VALUES (21, 0)"])
 def test_migration_fails_instead_of_missing_a_write(change):
     play(
@@ -328,6 +333,7 @@ def test_migration_fails_instead_of_missing_a_write(change):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("period", "expected"), [("[1,3)", "40001"), ("[5,7)", "23503")])
 def test_temporal_foreign_key_needs_its_period_both_in_the_snapshot_and_now(period, expected):
     play(

@@ -30,6 +30,7 @@ class Example:
         return self.statistics.cache.of(await self.table())
 
 
+@pytest.mark.slow
 def test_sampled_statistics_approximate_the_whole_table():
     async def work():
         example = Example()
@@ -131,6 +132,7 @@ WITHHOLDING_SCRIPTS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", WITHHOLDING_SCRIPTS)
 def test_statistics_target_of_zero_keeps_the_values_of_a_column_out_of_all_statistics(case):
     async def work():
@@ -142,6 +144,7 @@ def test_statistics_target_of_zero_keeps_the_values_of_a_column_out_of_all_stati
     run_async(work())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("table", "inherited"), [("t", True), ("part", False)])
 def test_restored_statistics_omit_the_values_of_a_column_whose_target_is_zero(table, inherited):
     async def work():
@@ -159,6 +162,7 @@ def test_restored_statistics_omit_the_values_of_a_column_whose_target_is_zero(ta
     run_async(work())
 
 
+@pytest.mark.slow
 def test_analysis_that_began_before_the_target_became_zero_stores_no_values():
     async def work():
         example = Example()
@@ -177,6 +181,7 @@ def test_analysis_that_began_before_the_target_became_zero_stores_no_values():
     run_async(work())
 
 
+@pytest.mark.slow
 def test_partition_with_its_own_statistics_target_keeps_its_values():
     async def work():
         example = Example()

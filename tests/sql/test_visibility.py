@@ -10,7 +10,6 @@ from random import Random
 import psycopg
 import pytest
 
-from tests.support.breadth import first_seeds_in_gate
 from tests.support.postgres.statements import empty_database
 from tests.support.sql.harness import Database, outcome, run_async
 
@@ -138,7 +137,8 @@ def answers_of_postgres(url, script):
     return answers
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(5)))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(5))
 def test_names_are_found_and_printed_as_in_postgres(postgres_records, seed):
     script = draw_script(Random(seed))
     expected = postgres_records.answers(

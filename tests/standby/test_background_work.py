@@ -12,6 +12,8 @@ from tests.support.standby import PROMOTE, code_of, copied_data, demote
 from txndb.exceptions import TxndbError
 from txndb.sql.job_types import concurrent_index
 
+pytestmark = pytest.mark.slow
+
 RUNS = "SELECT count(*) FROM log"
 
 
@@ -100,6 +102,7 @@ def test_temporary_tables_and_unused_counters_are_removed_after_the_promotion():
     until(world, lambda: not world.node(1).sql.services.orphaned_counters.candidates)
 
 
+@pytest.mark.quick
 def test_standby_allocates_no_id_even_without_a_catalog_lease():
     standby = following_by_hand()
     services = standby.node(1).sql.services

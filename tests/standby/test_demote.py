@@ -9,6 +9,8 @@ from tests.support.standby import DEMOTE, code_of, copied_data, demote, notices_
 from txndb.exceptions import TxndbError
 from txndb.releases.versions import Since
 
+pytestmark = pytest.mark.slow
+
 LEVELS = ("SERIALIZABLE", "REPEATABLE READ", "READ COMMITTED")
 
 
@@ -82,6 +84,7 @@ def test_demotion_can_be_repeated_and_says_what_to_do_next():
     assert [notice.severity for notice in notices_of(connection)] == ["NOTICE"]
 
 
+@pytest.mark.quick
 def test_demotion_is_refused_where_it_cannot_work():
     world = LeaseWorld(binary_version=Since.STANDBY - 1)
     connection = world.connect(1)

@@ -17,6 +17,8 @@ from txndb.sql.catalog.store import garbage_span
 from txndb.sql.jobs.records import read_job
 from txndb.txn.run import run
 
+pytestmark = pytest.mark.slow
+
 ROWS = "SELECT * FROM t ORDER BY k"
 
 
@@ -207,6 +209,7 @@ def test_full_disk_is_reported_and_outlasted():
     assert standby.difference() == ""
 
 
+@pytest.mark.quick
 def test_wrong_key_is_refused_at_once_and_a_file_of_another_key_later():
     standby = SecondSite(bank(f"BACKUP INTO 'b' WITH {KEY}"))
     connection = standby.connect(1)

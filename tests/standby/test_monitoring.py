@@ -10,6 +10,8 @@ from tests.support.second_site import FOLLOW, INCREMENT, SecondSite, bank, follo
 from tests.support.standby import DEMOTE, PROMOTE, code_of
 from txndb.console.console import Console
 
+pytestmark = pytest.mark.slow
+
 STATUS = "SELECT state, extract(epoch FROM lag)::float8, is_complete, problem FROM txndb_internal.standby"
 
 
@@ -97,6 +99,7 @@ def test_problem_and_remedy_are_shown_on_a_full_disk():
     assert "The standby does not advance" in page(standby)
 
 
+@pytest.mark.quick
 def test_standby_has_no_position_before_its_first_step():
     standby = SecondSite(bank("BACKUP INTO 'b'"))
     name = next(name for name in standby.files if "data" in name or name[-1].isdigit())

@@ -10,6 +10,8 @@ from tests.support.standby import DEMOTE, PROMOTE
 from txndb import aio
 from txndb.tools.localcluster import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 PORT = "SELECT inet_server_port()"
 
 

@@ -24,6 +24,8 @@ from txndb.sql.ddl.index_data.garbage import collect_garbage
 from txndb.sql.executor.sequences.counter import Counter
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 
+pytestmark = pytest.mark.slow
+
 ROWS = "SELECT * FROM t ORDER BY k"
 FORCE = f"{PROMOTE} WITH force"
 
@@ -197,6 +199,7 @@ def test_promotion_can_advance_the_sequences():
     assert code_of(standby, connection, "SELECT nextval('small')") == "2200H"
 
 
+@pytest.mark.quick
 def test_skipping_values_equals_drawing_them():
     rng = Random(1)
     for _ in range(500):

@@ -7,6 +7,8 @@ from tests.support.second_site import bank, following_by_hand
 from tests.support.standby import DEMOTE, PROMOTE, code_of, copied_data, demote
 from txndb.sql.catalog.descriptors import STANDBY_ID
 
+pytestmark = pytest.mark.slow
+
 LEVELS = ("SERIALIZABLE", "REPEATABLE READ", "READ COMMITTED")
 OBJECTS = (
     "SELECT lo_from_bytea(77, 'x')",
@@ -211,6 +213,7 @@ def test_mark_of_a_standby_is_no_object_that_sql_shows_or_copies():
     assert world.at(1, "INSERT INTO t (v) VALUES (3) RETURNING v") == [(3,)]
 
 
+@pytest.mark.quick
 def test_pg_proc_lists_the_function_that_tells_the_sites_apart():
     world = LeaseWorld(started=1, machines=1)
     assert world.at(1, "SELECT oid FROM pg_proc WHERE proname = 'pg_is_in_recovery'") == [(14741,)]

@@ -104,6 +104,7 @@ def test_iterator_bounds_stay_valid_after_the_caller_frees_them(engine: Engine, 
         assert len(other) == 600
 
 
+@pytest.mark.slow
 def test_cursor_returns_the_same_pairs_as_fresh_iterators(engine: Engine) -> None:
     write(engine, *(("put", b"%03d" % i, b"v%d" % i) for i in range(0, 200, 2)))
     rng, cursor, at = random.Random(1), engine.cursor(b"190"), 0
@@ -134,6 +135,7 @@ def test_sync_and_memtable_flushes_change_nothing_visible(engine: Engine) -> Non
     assert len(pairs(engine)) == 20 and not engine.needs_flush()
 
 
+@pytest.mark.slow
 def test_size_estimate_of_a_key_span_is_close_to_its_data_size(engine: Engine) -> None:
     value = os.urandom(200)
     for start in range(0, 30_000, 1000):

@@ -68,6 +68,7 @@ def test_sqlite_has_no_page_with_a_deleted_row(tmp_path, monkeypatch):
     engine.close()
 
 
+@pytest.mark.slow
 def test_rocksdb_has_no_file_with_a_deleted_row(tmp_path):
     rocks = pytest.importorskip("txndb.storage.rocks.engine")
     engine = rocks.RocksEngine(str(tmp_path))

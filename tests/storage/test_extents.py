@@ -5,7 +5,6 @@ from random import Random
 
 import pytest
 
-from tests.support.breadth import first_seeds_in_gate
 from tests.support.storage.versioned import migrated
 from txndb.encoding.keys import (
     DATA,
@@ -97,7 +96,8 @@ def random_batch(rng, now):
     return batch
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(12)))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(12))
 def test_z4_extents_change_no_result_across_writes_divisions_collections_and_restarts(seed, monkeypatch):
     monkeypatch.setattr(extents, "EXTENT_BYTES", 400)
     monkeypatch.setattr(extents, "ROUNDING_TS", 3)
@@ -141,7 +141,8 @@ def test_z4_extents_change_no_result_across_writes_divisions_collections_and_res
     assert len(list(engine.extents)) > 3
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(8)))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(8))
 def test_extents_count_their_rows_exactly_while_the_store_is_open(seed, monkeypatch):
     monkeypatch.setattr(extents, "EXTENT_BYTES", 400)
     rng = Random(seed)

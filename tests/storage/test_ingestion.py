@@ -6,7 +6,6 @@ from random import Random
 
 import pytest
 
-from tests.support.breadth import first_seeds_in_gate
 from tests.support.storage.engines import open_engine
 from tests.support.storage.versioned import migrated
 from txndb.encoding.keys import (
@@ -135,8 +134,9 @@ def garbage_of(engine, threshold):
     return {key for found in extent_garbage.walk(engine, *ALL, threshold, 1_000) for key in found.versions}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["rocks", "simulated", "sqlite"], indirect=True)
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(30)))
+@pytest.mark.parametrize("seed", range(30))
 def test_z6_versions_in_files_are_stored_and_found_like_those_in_batches(engine, seed, monkeypatch):
     monkeypatch.setattr(version_files, "FILE_BYTES", 500)
     monkeypatch.setattr(extents, "EXTENT_BYTES", 300)

@@ -116,6 +116,7 @@ def test_scan_resumes_after_reaching_a_page_limit(engine: VersionedEngine, rever
     assert page.rows == [] and page.resume_key is not None and page.examined < 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reverse", [False, True])
 def test_scan_seeks_past_keys_with_many_versions(engine: VersionedEngine, reverse: bool) -> None:
     batch = WriteBatch()

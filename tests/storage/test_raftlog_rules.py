@@ -57,6 +57,7 @@ def count_failing_seeds(name: str = "canary", *, kill_first: bool = False) -> in
     return found
 
 
+@pytest.mark.slow
 def test_raft_log_survives_random_crashes_with_all_persistence_rules_enabled() -> None:
     assert count_failing_seeds() == 0
 
@@ -243,6 +244,7 @@ def test_p2_replica_tombstone_rejects_old_replica_ids_but_allows_higher_ones() -
     assert (log.replicas(), log.tombstones(), log.tombstone_of(1)) == ([(1, 5)], {1: 2}, 2)
 
 
+@pytest.mark.slow
 def test_p2_canary_deleting_segments_before_rewriting_their_state_is_detected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -454,6 +456,7 @@ def test_p6_recovery_copies_the_possibly_unsynced_tail_into_a_new_segment() -> N
     assert open_log(disk).replica(1, 1).last_index() == 3
 
 
+@pytest.mark.slow
 def test_p6_canary_recovery_that_assumes_cached_records_are_durable_is_detected() -> None:
     """With rule P6 disabled, recovery assumes that every readable Raft log record is durable, even if the record is
     only in the operating system's page cache.

@@ -15,7 +15,6 @@ from random import Random
 
 import pytest
 
-from tests.support.breadth import only_in_gate
 from tests.support.skips import Capability, require
 from tests.support.storage.engines import DISK_ENGINES, open_engine
 from txndb.exceptions import CorruptionError, StoreError
@@ -92,6 +91,7 @@ def _flush(engine: Engine, path: Path) -> None:
         os.sched_yield()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", DISK_ENGINES)
 def test_p3_truncated_write_ahead_log_loses_only_the_most_recent_write_batches(
     name: str, tmp_path: Path
@@ -125,6 +125,7 @@ def test_p3_truncated_write_ahead_log_loses_only_the_most_recent_write_batches(
     assert len(found) > 8
 
 
+@pytest.mark.slow
 def test_p3_a_write_that_fills_the_buffer_is_synced_before_the_memtable_is_switched(tmp_path: Path) -> None:
     """A write that fills RocksDB's write buffer triggers `flush_memtables`, which makes all earlier writes durable."""
     from txndb.storage.rocks.engine import FORCED_FLUSH_BYTES
@@ -198,6 +199,7 @@ def test_opening_a_damaged_store_raises_corruption_error_with_a_hint(name: str, 
     assert "Replace this node" in caught.value.hint
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", DISK_ENGINES)
 def test_damaged_block_raises_instead_of_ending_the_scan_early(name: str, tmp_path: Path) -> None:
     source = tmp_path / "db"
@@ -268,12 +270,23 @@ def test_read_of_a_damaged_block_calls_the_fatal_error_handler(name: str, tmp_pa
     engine.close()
 
 
+@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize("name", DISK_ENGINES)
-@pytest.mark.parametrize("kills", only_in_gate([2], [2, 25], reason="The gate kills the writer twice."))
 def test_p3_killed_process_leaves_a_prefix_of_its_batches_with_all_synced_ones(
-    name: str, kills: int, tmp_path: Path
+    name: str, tmp_path: Path
 ) -> None:
+    _kill_writer(name, tmp_path, kills=2)
+
+
+@pytest.mark.long(reason="Another test kills the same writer twice.")
+@pytest.mark.process
+@pytest.mark.parametrize("name", DISK_ENGINES)
+def test_synced_batches_survive_many_kills(name: str, tmp_path: Path) -> None:
+    _kill_writer(name, tmp_path, kills=25)
+
+
+def _kill_writer(name: str, tmp_path: Path, *, kills: int) -> None:
     assert _count_batches(name, tmp_path) == 0
     rng = Random(1)
     for _ in range(kills):

@@ -3,6 +3,7 @@
 import os
 from contextlib import closing
 
+import pytest
 from rocksdict import SstFileWriter
 
 from txndb.storage.engine import WriteBatch
@@ -38,6 +39,7 @@ def test_files_stay_open_up_to_the_limit(tmp_path):
         assert all(map(engine.get, keys))
 
 
+@pytest.mark.slow
 def test_few_deletions_do_not_start_a_pass_over_the_store_after_a_restart(tmp_path, monkeypatch):
     monkeypatch.setattr(rocks_space, "GARBAGE_BYTES_MIN", 1)
     with closing(store_with_many_files(tmp_path, 100)) as engine:

@@ -10,14 +10,14 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.support.breadth import first_seeds_in_gate
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
 from txndb.storage.rocks.cursor import GAP_ENTRIES_MIN
 from txndb.storage.rocks.engine import FLUSH_GAPS, RocksEngine
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(4)))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
 def test_rocksdb_cursor_matches_the_memory_engine_across_deleted_and_overwritten_keys(
     seed: int, tmp_path: Path
 ) -> None:
@@ -53,6 +53,7 @@ def test_rocksdb_cursor_matches_the_memory_engine_across_deleted_and_overwritten
         assert list(engine.iterate(b"", b"z")) == list(model.iterate(b"", b"z"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reverse", [False, True])
 def test_runs_of_tombstones_are_scanned_only_once_and_trigger_an_early_memtable_flush(
     reverse: bool, tmp_path: Path

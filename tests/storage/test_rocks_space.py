@@ -39,6 +39,7 @@ def load_and_delete(path: Path, value_bytes: int, *, as_span: bool) -> RocksEngi
     return engine
 
 
+@pytest.mark.slow
 def test_disk_space_is_reclaimed_after_point_and_range_deletions(tmp_path: Path) -> None:
     """The cases run together, because RocksDB measures the age of its files on the real clock."""
     load_and_delete(tmp_path / "restarted", 1000, as_span=False).close()

@@ -13,7 +13,6 @@ import apsw
 import apsw.bestpractice
 import pytest
 
-from tests.support.breadth import first_seeds_in_gate
 from tests.support.storage.engines import write
 from txndb.exceptions import CorruptionError, StoreError
 from txndb.storage.memory import MemoryEngine
@@ -128,7 +127,8 @@ class Comparison:
             assert list(iterator) == expected
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(20)))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(20))
 def test_reads_match_the_memory_engine_during_commits_purges_and_restarts(tmp_path, small_purges, seed):
     rng = Random(seed)
     comparison = Comparison(SqliteEngine(str(tmp_path)), rng)
@@ -185,6 +185,7 @@ def test_p1_failed_sync_is_never_retried(engine, monkeypatch):
             call()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value_bytes", [1000, 100_000])
 def test_open_iterator_loads_only_a_page_of_its_span(engine, value_bytes):
     count = 8 * MB // value_bytes
@@ -202,6 +203,7 @@ def test_open_iterator_loads_only_a_page_of_its_span(engine, value_bytes):
     assert peak_bytes < 3 * MB
 
 
+@pytest.mark.slow
 def test_size_estimate_reads_few_rows_and_ignores_deleted_spans(engine, small_purges, monkeypatch):
     load(engine, 30_000)
     write(engine, ("delete_range", key_of(10_000), key_of(20_000)))
@@ -236,6 +238,7 @@ def test_range_deletion_is_durable_at_once_and_spares_later_writes_while_it_is_p
         assert list(restarted.iterate(*ALL)) == kept
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value_bytes", [1000, 500_000])
 @pytest.mark.parametrize("as_span", [False, True])
 def test_space_of_deleted_data_is_returned(engine, value_bytes, as_span):
@@ -278,6 +281,7 @@ def flip_a_bit(page, _other):
 DAMAGES = {"bit": flip_a_bit, "zeros": lambda page, _: bytes(len(page)), "misplaced": lambda _, other: other}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_damage_to_any_page_is_reported_or_harmless(tmp_path, damage):
     pairs = [
@@ -347,6 +351,7 @@ def test_creation_that_was_interrupted_begins_again(tmp_path):
         assert not list(engine.iterate(*ALL))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_torn", [False, True])
 def test_p3_commit_that_overflows_the_cache_is_recovered_entirely_or_not_at_all(tmp_path, is_torn):
     """SQLite then writes pages to its log before the commit, and overwrites some of them there."""
@@ -372,6 +377,7 @@ def flip_bit(path, offset):
         os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, offset)[0] ^ 1]), offset)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damaged_commit", [0, 1])
 @pytest.mark.parametrize("copied", ["nothing", "half", "all"])
 def test_damaged_log_never_mixes_old_and_new_pages(tmp_path, monkeypatch, copied, damaged_commit):
@@ -405,6 +411,7 @@ def test_damaged_log_never_mixes_old_and_new_pages(tmp_path, monkeypatch, copied
                 SqliteEngine(str(crashed.parent))
 
 
+@pytest.mark.slow
 def test_commit_numbers_may_wrap_around(tmp_path, monkeypatch):
     monkeypatch.setattr("txndb.storage.sqlite.copies.COMMIT_NUMBERS", 8)
     for count in range(1, 12):

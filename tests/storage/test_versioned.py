@@ -12,7 +12,6 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.support.breadth import first_seeds_in_gate
 from tests.support.storage.engines import open_engine
 from tests.support.storage.versioned import migrated
 from txndb.encoding.keys import KEY_MAX, LIVE, data_key, data_span, decode_data_key
@@ -92,7 +91,8 @@ def check_newest_values(engine: VersionedEngine, keys: list[bytes], now: int) ->
     assert newest_ts <= bound_ts <= (now if None in values else newest_ts)
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(12)))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(12))
 def test_versioned_engine_matches_a_plain_engine_across_layout_migration_restarts_and_gc(
     seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -12,6 +12,8 @@ from txndb.sql.job_types.subscriptions.finder import RowFinder
 from txndb.sql.jobs import claims
 from txndb.testing.world import SimulatedCluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def pair():
@@ -235,6 +237,7 @@ def test_restored_subscription_neither_consumes_nor_drops_the_slot(pair):
     assert "sesame" not in str([pair.sub("TABLE pg_subscription"), pair.sub("SHOW JOBS"), pair.world.story])
 
 
+@pytest.mark.quick
 def test_rejected_subscription_statements_change_neither_the_subscription_nor_its_slot(pair):
     pair.sub("INSERT INTO t VALUES (1, 1); CREATE ROLE ann; CREATE ROLE boss SUPERUSER")
     assert pair.refusal(CREATE) == "55000"

@@ -21,6 +21,7 @@ def test_interval_is_students_for_the_logarithms():
     assert ratio_of([10, 2, 400], [10, 1, 100]) == pytest.approx(expected, rel=0.002)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("starts", "rounds", "bias"), [(1, 3, 0), (1, 12, 0), (2, 6, 0.2), (4, 6, 0.2)])
 def test_interval_covers_the_true_ratio_in_95_of_100_trials(starts, rounds, bias):
     rng = Random(1)
@@ -50,6 +51,7 @@ def test_interval_is_rounded_for_the_manual():
     assert for_manual(table).endswith("| update | 2.0 (0.36 to 11) |\n")
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("git") is None, reason="git is not installed")
 def test_build_is_a_revision_a_checkout_or_an_executable(tmp_path):
     server = tmp_path / "txndb" / "server"

@@ -12,7 +12,11 @@ from tests.support.server.forking import ForkedNode
 from txndb.exceptions import StoreError
 from txndb.tools.localcluster import LocalCluster
 
-pytestmark = [pytest.mark.process, pytest.mark.skipif(sys.platform != "linux", reason="forking needs Linux")]
+pytestmark = [
+    pytest.mark.process,
+    pytest.mark.skipif(sys.platform != "linux", reason="forking needs Linux"),
+    pytest.mark.slow,
+]
 
 
 def test_forked_node_is_a_child_with_its_own_group_log_and_exit_code(tmp_path):

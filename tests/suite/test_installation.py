@@ -10,6 +10,7 @@ import pytest
 from tests.support.skips import ROOT
 
 
+@pytest.mark.slow
 def test_script_beside_a_clone_imports_the_installed_package(tmp_path):
     (tmp_path / "txndb").mkdir()
     (tmp_path / "script.py").write_text("from txndb import connect")

@@ -36,6 +36,7 @@ def regress(monkeypatch):
     return importlib.import_module("regress")
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_refusals_are_undone_and_notices_are_compared(regress, tmp_path):
     with (

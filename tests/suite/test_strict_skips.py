@@ -8,6 +8,8 @@ import pytest
 
 from tests.support.skips import ROOT
 
+pytestmark = pytest.mark.slow
+
 CONFTEST = """
 from tests.support import skips
 skips.is_available = lambda capability: capability is not skips.Capability.GIT_HISTORY

@@ -1,7 +1,7 @@
 """Databases as earlier releases stored them, for the tests of old data.
 
 This release cannot write the old forms. `tests/frozen` therefore holds the catalog and the rows that release 0.22 wrote
-for a script while it ran at an old cluster version. `pytest --freeze` adds the records that are missing, and needs the
+for a script while it ran at an old cluster version. `make frozen` adds the records that are missing, and needs the
 Git history. A record never changes, because its name is a hash of its version and its script.
 
 A step of a script is SQL, or one of:
@@ -51,7 +51,9 @@ def frozen_rows(version, *steps):
     path = DIRECTORY / f"{hashlib.sha256(json.dumps(request).encode()).hexdigest()[:12]}.json"
     if not path.exists():
         if not _may_freeze:
-            pytest.fail("no earlier release has written this database yet: run the test with --freeze")
+            pytest.fail(
+                "no earlier release has written this database yet: run `make frozen TESTS=<this file>`"
+            )
         path.write_text(json.dumps(request | {"rows": _freeze(request)}, indent=0) + "\n", "ascii")
     rows = json.loads(path.read_text("ascii"))["rows"]
     return [(base64.b64decode(key), base64.b64decode(value)) for key, value in rows.items()]

@@ -9,10 +9,11 @@ import httpx2
 import pytest
 from fastapi.testclient import TestClient
 
-from tests.support.breadth import only_in_gate
 from tests.support.client.exploring import failure_of
 from tests.support.client.pytest_run import run_pytest
 from txndb.testing.world import SimulatedCluster
+
+pytestmark = pytest.mark.slow
 
 SCHEMA = "CREATE TABLE posts (id int PRIMARY KEY, likes int); INSERT INTO posts VALUES (1, 0)"
 
@@ -85,11 +86,7 @@ def explorer_of(monkeypatch):
 
 @pytest.mark.parametrize(
     "name",
-    only_in_gate(
-        ("flask, psycopg pool", "fastapi, sqlalchemy, asyncpg"),
-        APPLICATIONS,
-        reason="The gate explores one application with threads, and one with asyncio.",
-    ),
+    APPLICATIONS,
 )
 def test_lost_update_is_found_with_its_lines_and_repeats_from_its_seed(explorer_of, name):
     explore = explorer_of(name)
@@ -103,7 +100,7 @@ def test_lost_update_is_found_with_its_lines_and_repeats_from_its_seed(explorer_
     assert re.search(rf"\n{APPLICATIONS[name][0]}.py:\d+: .*(execute|commit)\(", report)
 
 
-@pytest.mark.breadth(reason="The gate finds the bug in the same applications.")
+@pytest.mark.long(reason="Other tests explore these applications, and corrected programs.")
 @pytest.mark.parametrize("name", APPLICATIONS)
 def test_corrected_application_passes_under_all_faults(explorer_of, name):
     passed = explorer_of(name)(locks=1, seeds=25)
@@ -148,7 +145,6 @@ def test_it(txndb_world):
 """
 
 
-@pytest.mark.breadth(reason="Django's settings are global, so this needs a process of its own.")
 def test_lost_update_in_a_blocking_django_view_is_found_by_async_clients(tmp_path):
     output = run_pytest(tmp_path, "--txndb-seed=1", tests=DJANGO_WITH_ASYNC_CLIENTS)
     assert "1 passed" in output, output

@@ -21,6 +21,8 @@ from txndb.testing.errors import ClientCrashed, NoOverlapWarning
 from txndb.testing.explore.plans import FAULTS
 from txndb.testing.world import SimulatedCluster
 
+pytestmark = pytest.mark.slow
+
 GUIDE = Path(__file__).parents[2] / "docs/guides/testing-your-application.md"
 CRASHES = {"faults": ["client_crash"], "seeds": [9], "shrink_runs": 0}
 
@@ -96,6 +98,7 @@ def test_corrected_workers_pass(world):
     assert explore_payments(world, has_idempotency_key=True, seeds=[3, 6]).faults["client_crash"]
 
 
+@pytest.mark.quick
 def test_clients_crash_by_default_only_beside_workers(world):
     assert set(world.explore(COUNTER, [increment], seeds=[3, 6], operations=1).faults) <= set(FAULTS)
 

@@ -24,6 +24,8 @@ from txndb.testing.errors import UsageError
 from txndb.testing.virtual import scheduler
 from txndb.testing.world import SimulatedCluster
 
+pytestmark = pytest.mark.slow
+
 INCREMENT = "UPDATE counter SET n = n + 1 RETURNING n"
 
 
@@ -200,9 +202,6 @@ with SimulatedCluster(nodes=1) as world:
 """
 
 
-@pytest.mark.breadth(
-    reason="It needs a process of its own, and the gate tests the report of a blocked client."
-)
 def test_suspension_of_the_process_is_not_taken_for_a_blocked_client():
     assert (
         subprocess.run([sys.executable, "-c", SUSPENDED], capture_output=True, text=True, check=True).stdout
@@ -240,6 +239,7 @@ def test_interrupt_during_the_start_of_a_thread_is_raised(world, monkeypatch):
     assert len(starts) == 1
 
 
+@pytest.mark.quick
 def test_time_passes_while_a_client_reconnects_without_sleeping():
     def impatient():
         world.kill(1)

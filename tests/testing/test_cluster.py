@@ -17,7 +17,7 @@ from txndb.client import OperationalError, run_transaction
 from txndb.testing.cluster import RealCluster, faketime_library
 from txndb.tools.localcluster import replicated
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")
@@ -52,7 +52,6 @@ def test_transaction_is_retried_after_a_serialization_failure_injected_at_any_st
     assert f"40001 for the next 2 transaction blocks, at statement {at}" in cluster.story[-1]
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("at", [1, 2, 3])
 @pytest.mark.parametrize("prepare", [None, 0])
 def test_psycopg_receives_an_injected_serialization_failure(
@@ -123,7 +122,6 @@ def test_transactions_commit_while_the_disk_of_the_leaseholder_is_stalled(cluste
     assert balances(cluster) == [(99,), (101,)]
 
 
-@pytest.mark.breadth(reason="The gate injects each of the two faults on its own.")
 def test_node_with_a_faked_clock_survives_a_stalled_disk(tmp_path: Path) -> None:
     if faketime_library() is None:
         pytest.skip("libfaketime is not installed (Debian: faketime)")
@@ -137,7 +135,6 @@ def test_node_with_a_faked_clock_survives_a_stalled_disk(tmp_path: Path) -> None
         assert cluster.connect(1, autocommit=True).execute("SELECT count(*) FROM t").fetchall() == [(0,)]
 
 
-@pytest.mark.breadth(reason="It starts several clusters to test one detail of the test cluster.")
 def test_node_numbers_are_the_ids_that_sql_reports(tmp_path: Path) -> None:
     query = "SELECT node_id FROM txndb_internal.nodes WHERE is_gateway"
     with RealCluster(tmp_path, 5) as cluster:

@@ -22,6 +22,7 @@ def conn(txndb_world):
     return made
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", COMMITS)
 @pytest.mark.parametrize(("when", "rows"), [("before", []), ("after", [(1,)])])
 def test_connection_is_lost_at_the_commit(txndb_world, conn, form, when, rows):

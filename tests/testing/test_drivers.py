@@ -27,6 +27,8 @@ from tests.support.client.other_drivers import SESSIONS, through_driver
 from txndb.testing.virtual.scheduler import current_scheduler
 from txndb.testing.world import SimulatedCluster
 
+pytestmark = pytest.mark.slow
+
 INCREMENT = "UPDATE counter SET n = n + 1 RETURNING n"
 BLOCKING = {"psycopg": psycopg.connect, "psycopg2": psycopg2.connect, "txndb": txndb.connect}
 

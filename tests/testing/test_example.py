@@ -9,6 +9,8 @@ import pytest
 from txndb.client import Connection, run_transaction
 from txndb.testing.world import SimulatedCluster
 
+pytestmark = pytest.mark.slow
+
 # The application: an order takes an item from the stock, charges the customer and is recorded.
 
 
@@ -79,6 +81,7 @@ def test_order_for_a_sold_out_item_fails(shop: SimulatedCluster) -> None:
     assert shop_totals(shop) == (0, 85, 3)
 
 
+@pytest.mark.quick
 def test_guide_shows_the_same_code_as_this_file() -> None:
     text = Path(__file__).read_text()
     shown = text.partition("# --- shown from here\n")[2].partition("\n\n# --- to here")[0]

@@ -15,7 +15,6 @@ import pytest
 from sqlalchemy import text
 
 import txndb
-from tests.support.breadth import only_in_gate
 from tests.support.client.exploring import COUNTER, every_increment_counts, failure_of, increment
 from tests.support.client.planted_bugs import BUGS, explore
 from txndb.testing.clients import is_application
@@ -24,11 +23,7 @@ from txndb.testing.explore.plans import NODE_FAULTS
 from txndb.testing.explore.shortening import shorten
 from txndb.testing.world import SimulatedCluster
 
-PROGRAMS = only_in_gate(
-    ("lock order", "side effect"),
-    BUGS,
-    reason="The gate explores the tutorial's bugs, and two of these programs.",
-)
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -37,14 +32,14 @@ def world():
         yield made
 
 
-@pytest.mark.parametrize("name", PROGRAMS)
+@pytest.mark.parametrize("name", BUGS)
 def test_planted_bug_is_found_and_shrunk(world, name):
     report = str(failure_of(explore, world, name, fixed=False, shrink_seconds=600))
     assert BUGS[name].evidence in report
     assert int(re.search(r"shrunk to \d clients?, (\d+) operation", report)[1]) <= BUGS[name].operations_max
 
 
-@pytest.mark.parametrize("name", PROGRAMS)
+@pytest.mark.parametrize("name", BUGS)
 def test_corrected_program_passes(world, name):
     assert explore(world, name, fixed=True, seeds=8).ok > 30
 
@@ -61,7 +56,6 @@ def test_node_faults_are_injected_and_shown(world, fault):
     assert re.search(r"\*\*\* node \d.* (killed|lost power|paused|isolated)", report)
 
 
-@pytest.mark.breadth(reason="It tests a testing tool, of which the gate runs the main path.")
 def test_report_of_an_async_engine_has_source_lines_and_repeats_from_its_seed(world):
     engine = world.create_async_engine()
 
@@ -80,6 +74,7 @@ def test_report_of_an_async_engine_has_source_lines_and_repeats_from_its_seed(wo
     assert re.search(r"test_explore.py:\d+: n = await conn.scalar", report)
 
 
+@pytest.mark.quick
 def test_libraries_outside_the_environment_are_not_taken_for_the_application():
     assert not is_application("/opt/shared/lib/python3.11/site-packages/sqlalchemy/engine/default.py")
     assert not is_application("/usr/lib/python3/dist-packages/psycopg/waiting.py")
@@ -226,7 +221,7 @@ def test_cluster_of_a_seed_takes_little_memory_for_its_disks(world):
     assert sum(size for host in world._hosts for size in host.disk.sizes().values()) < 6 << 20
 
 
-@pytest.mark.breadth(reason="The gate finds a bug through each driver in a web application.")
+@pytest.mark.long(reason="Other tests find these bugs, and one through each driver.")
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2", "asyncpg"])
 @pytest.mark.parametrize("name", ["blind retry", "statement retry", "expired hold"])
 def test_planted_bug_is_found_through_a_url(world, name, driver):
@@ -239,7 +234,6 @@ def test_clients_that_never_reach_the_cluster_test_nothing(world):
         world.explore(COUNTER, [lambda conn: None], lambda conn: increment(conn), seeds=1)
 
 
-@pytest.mark.breadth(reason="The gate has the case without a thread.")
 def test_thread_of_the_setup_that_only_polls_tests_nothing(world):
     def poll():
         with world.connect() as conn:
@@ -251,7 +245,6 @@ def test_thread_of_the_setup_that_only_polls_tests_nothing(world):
         world.explore(lambda: threading.Thread(target=poll).start(), [lambda: world.wait(0.1)], seeds=1)
 
 
-@pytest.mark.breadth(reason="It shrinks for many runs.")
 def test_shrinking_counts_runs_and_says_when_it_stops_early(world, monkeypatch):
     def fails_in_the_end(conn):
         assert conn.execute("UPDATE counter SET n = n + 1 RETURNING n").fetchone() < (4,)
@@ -313,6 +306,7 @@ def test_setup_that_yields_goes_on_after_the_invariant(world):
     assert steps == ["setup", "state", "teardown"]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("sql", "expected"),
     [

@@ -11,7 +11,7 @@ from tests.support.client.exploring import COUNTER, every_increment_counts, fail
 from tests.support.client.planted_bugs import explore
 from txndb.testing.cluster import RealCluster
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")
@@ -21,7 +21,6 @@ def cluster(tmp_path_factory):
         yield made
 
 
-@pytest.mark.breadth(reason="It tests a testing tool, of which the gate runs the main path.")
 def test_blind_retry_is_found_with_its_source_lines(cluster):
     options = {"faults": ["disconnect_after_commit"], "shrink_seconds": 2}
     report = str(failure_of(explore, cluster, "blind retry", fixed=False, **options))
@@ -58,7 +57,6 @@ def test_four_drivers_pass_under_connection_faults(cluster):
     assert passed.ok and passed.failed and passed.unknown
 
 
-@pytest.mark.breadth(reason="It tests a testing tool, of which the gate runs the main path.")
 @pytest.mark.parametrize("fault", ["kill", "pause", "partition"])
 def test_node_faults_are_injected_and_healed(cluster, fault):
     cluster.explore(COUNTER, [increment] * 3, every_increment_counts, faults=[fault], seeds=[1], operations=8)

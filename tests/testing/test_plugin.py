@@ -14,6 +14,8 @@ from tests.support.client.pytest_run import run_pytest
 from txndb.testing.cluster import faketime_library
 from txndb.testing.plugin import pytest_report_header, seed_of
 
+pytestmark = pytest.mark.slow
+
 TESTS = """
 import pytest
 
@@ -49,7 +51,6 @@ def test_clock(txndb_cluster):
 run = partial(run_pytest, tests=TESTS)
 
 
-@pytest.mark.breadth(reason="It tests a testing tool, of which the gate runs the main path.")
 def test_failure_report_shows_the_seed_and_the_injected_faults(tmp_path: Path) -> None:
     out = run(tmp_path, "--txndb-seed=77")
     assert "2 passed" in out and "1 failed" in out, out
@@ -59,7 +60,6 @@ def test_failure_report_shows_the_seed_and_the_injected_faults(tmp_path: Path) -
     assert "partition [[1], [2, 3]]" in out and "n2 lost power" in out
 
 
-@pytest.mark.breadth(reason="It tests a testing tool, of which the gate runs the main path.")
 def test_pytest_marker_with_clocks_enabled_allows_clock_skew_on_a_real_cluster(tmp_path: Path) -> None:
     if faketime_library() is None:
         pytest.skip("libfaketime is not installed (Debian: faketime)")
@@ -67,6 +67,7 @@ def test_pytest_marker_with_clocks_enabled_allows_clock_skew_on_a_real_cluster(t
     assert "1 passed" in out, out
 
 
+@pytest.mark.quick
 def test_pytest_header_shows_the_random_seed(request: pytest.FixtureRequest) -> None:
     """The header of pytest's report shows the `--txndb-seed` of the run.
 
@@ -104,7 +105,6 @@ def test_marker_configures_the_nodes_and_warns_of_unknown_arguments(tmp_path: Pa
     assert "the nodes cannot start with --set txndb.compatibility=postgres81" in output
 
 
-@pytest.mark.breadth(reason="It tests a testing tool, of which the gate runs the main path.")
 def test_repeat_command_works_in_the_directory_of_the_run(tmp_path: Path) -> None:
     (tmp_path / "pytest.ini").touch()
     (tmp_path / "tests").mkdir()
@@ -112,6 +112,7 @@ def test_repeat_command_works_in_the_directory_of_the_run(tmp_path: Path) -> Non
     assert 'repeat with: pytest "test_it.py::test_it"' in output
 
 
+@pytest.mark.quick
 def test_pytest_does_not_rewrite_the_modules_of_txndb(monkeypatch):
     monkeypatch.delitem(sys.modules, "txndb.testing.world", raising=False)
     pytest.register_assert_rewrite("txndb.testing.world")  # pytest does this for an installed package.

@@ -10,6 +10,8 @@ from tests.support.sim.transfers import transfer
 from txndb.client import OperationalError, TransactionRetryError, run_transaction
 from txndb.testing.world import SimulatedCluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def world() -> Iterator[SimulatedCluster]:
@@ -133,6 +135,7 @@ def test_every_injected_fault_is_logged(world: SimulatedCluster) -> None:
         assert line in logged, f"{line!r} is not in {logged}"
 
 
+@pytest.mark.quick
 def test_cancel_on_an_idle_connection_does_not_affect_the_next_statement(world: SimulatedCluster) -> None:
     connection = world.connect(autocommit=True)
     connection.cancel()

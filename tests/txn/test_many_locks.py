@@ -47,6 +47,7 @@ async def write_and_commit(txn: Transaction) -> None:
     await txn.commit()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", [Transaction.check, Transaction.commit, write_and_commit])
 def test_many_locks_are_validated_in_batches_of_limited_size(
     end: Callable[[Transaction], Awaitable[object]],
@@ -71,6 +72,7 @@ def test_releasing_many_locks_yields_to_the_event_loop() -> None:
     run(scenario)
 
 
+@pytest.mark.slow
 def test_lock_validation_regroups_its_batches_by_range_after_a_split() -> None:
     """If a range splits between two batches of lock validation, all locks are validated again at their new ranges."""
 

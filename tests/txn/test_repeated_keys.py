@@ -17,6 +17,7 @@ def search(keys, budget):
     return asyncio.run(first_repeated(pages, budget, None))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("memory_bytes", [500, 5_000, 1 << 20])
 def test_first_repeated_key_is_found_and_nothing_stays_behind(monkeypatch, memory_bytes):
     monkeypatch.setattr(repeated_keys, "HELD_BYTES_MIN", 0)

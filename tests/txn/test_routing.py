@@ -115,6 +115,7 @@ def test_routing_times_out_if_the_first_range_stays_unknown() -> None:
     run(scenario, INDEX)
 
 
+@pytest.mark.slow
 def test_requests_waiting_for_one_range_share_descriptor_refreshes() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         no_leaseholder = api.NotLeaseholder(RangeId(2), ReplicaId(0))

@@ -36,6 +36,7 @@ def small_runs(monkeypatch):
     monkeypatch.setattr(spilled, "MERGED_RUNS", 3)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_runs")
 def test_writes_leave_in_key_order_and_nothing_stays_behind():
     for seed in range(30):

@@ -10,7 +10,6 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from tests.support.breadth import first_seeds_in_gate
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.exceptions import DiskFullError, LimitError, TxndbError
 from txndb.memory.budget import MemoryBudget, MemoryScratch
@@ -18,6 +17,8 @@ from txndb.resources.limits import NodeLimits
 from txndb.txn.buffer import sorted_run, spilled, write_buffer
 from txndb.txn.buffer.key_set import KeySet
 from txndb.txn.buffer.write_buffer import WriteBuffer
+
+pytestmark = pytest.mark.slow
 
 KEYS = sorted(b"k" * (1 + number % 3) + b"%02d" % number for number in range(30))
 
@@ -62,9 +63,8 @@ def check_reads(rng, buffer, savepoint, expected):
     assert buffer.first_key(start, end, savepoint) == (in_span[0][0] if in_span else None)
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("memory_bytes", [1, 700, 4000, 1_000_000])
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(8)))
+@pytest.mark.parametrize("seed", range(8))
 def test_W1_buffer_can_be_read_at_or_rolled_back_to_a_savepoint(seed, memory_bytes):
     rng = Random(seed)
     files = Files()
@@ -112,6 +112,7 @@ def test_W1_write_buffer_merges_its_spill_files_to_keep_their_number_small():
     assert sum(bool(file.content) for file in files) < 30
 
 
+@pytest.mark.quick
 def test_W1_damaged_scratch_file_is_an_error():
     files = Files()
     buffer, _ = new_buffer(files, write_buffer_bytes=1)
@@ -122,6 +123,7 @@ def test_W1_damaged_scratch_file_is_an_error():
     assert caught.value.code == "XX001"
 
 
+@pytest.mark.quick
 def test_W1_full_disk_loses_no_write_from_before_a_savepoint():
     class FullFile(MemoryScratch):
         def write_now(self, data):
@@ -136,6 +138,7 @@ def test_W1_full_disk_loses_no_write_from_before_a_savepoint():
     assert list(buffer.pages()) == [{b"a": b"kept"}]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("limit", [{"transaction_keys": len(KEYS)}, {"transaction_bytes": 105 * len(KEYS)}])
 def test_spilled_key_counts_once_toward_the_transaction_limits(limit):
     buffer, _ = new_buffer(write_buffer_bytes=1000, **limit)

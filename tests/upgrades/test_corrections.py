@@ -6,13 +6,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.support.breadth import only_in_gate
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.frozen import old_database, starting_as
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.migrate import compatibility
 from txndb.releases.versions import BINARY_VERSION, PREVIOUS_VERSION
 from txndb.upgrades import correction_job
+
+pytestmark = pytest.mark.slow
 
 COLUMNS = """t text DEFAULT 'a12', c citext DEFAULT 'a', a int[] DEFAULT '{1}', r real DEFAULT 250000,
     j jsonb DEFAULT '["a", 1, true]', one int DEFAULT 1, unknown int, i interval DEFAULT '-4 months',
@@ -131,6 +132,7 @@ def test_defaults_triggers_domains_and_materialized_views_are_corrected():
     assert run_async(scenario()) == [(False,)]
 
 
+@pytest.mark.quick
 def test_definitions_whose_results_are_unchanged_get_no_job():
     script = """CREATE FUNCTION login(t text) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT lower(t)';
         CREATE FUNCTION twice(n float8) RETURNS float8 IMMUTABLE RETURN n ^ 2;
@@ -261,6 +263,7 @@ def test_views_keep_their_meaning_in_a_routine_until_its_indexes_are_rebuilt(bod
     run_async(scenario())
 
 
+@pytest.mark.quick
 def test_check_that_casts_text_to_an_interval_with_fields_is_tested_again():
     script = "CREATE TABLE t (t text CHECK (t::interval day >= '1 day')); INSERT INTO t VALUES ('2')"
 
@@ -274,6 +277,7 @@ def test_check_that_casts_text_to_an_interval_with_fields_is_tested_again():
     assert run_async(scenario()) == [(False,)]
 
 
+@pytest.mark.quick
 def test_check_that_calls_a_routine_which_is_not_immutable_is_tested_again():
     script = """CREATE FUNCTION f(n int) RETURNS numeric LANGUAGE plpgsql AS 'BEGIN RETURN 10.0 ^ n; END';
         CREATE FUNCTION g(n int) RETURNS numeric LANGUAGE plpgsql AS 'BEGIN RETURN 10.0 ^ n; END';
@@ -481,9 +485,7 @@ def test_table_that_is_restored_from_before_the_correction_is_corrected_again():
 
 @pytest.mark.parametrize(
     "delay_us",
-    only_in_gate(
-        [5_000], [0, 5_000, 20_000], reason="The gate cuts the power at the middle one of these times."
-    ),
+    [0, 5_000, 20_000],
 )
 def test_correction_beside_writers_survives_a_power_loss(monkeypatch, delay_us):
     with starting_as(22, POWERS):

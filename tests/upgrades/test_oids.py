@@ -52,6 +52,7 @@ async def oid_of_relation(session, name):
     return (await rows(session, f"SELECT '{name}'::regclass::oid"))[0][0]
 
 
+@pytest.mark.slow
 def test_computed_oids_survive_every_rewrite():
     async def scenario():
         _, session = await upgraded(SCHEMA)
@@ -70,7 +71,7 @@ def test_computed_oids_survive_every_rewrite():
     run_async(scenario())
 
 
-@pytest.mark.each_value_in_gate
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [4, 18])
 @pytest.mark.parametrize(
     ("constant", "rename", "name"),
@@ -144,6 +145,7 @@ def test_first_session_resolves_the_collisions_of_computed_oids():
     run_async(scenario())
 
 
+@pytest.mark.slow
 def test_only_dumps_queue_behind_the_login_that_waits_to_resolve_collisions():
     async def scenario():
         database = await old_database(18, *COLLIDING)
@@ -161,6 +163,7 @@ def test_only_dumps_queue_behind_the_login_that_waits_to_resolve_collisions():
     run_async(scenario())
 
 
+@pytest.mark.slow
 def test_cluster_whose_oids_ran_out_works_again():
     async def scenario():
         _, session = await upgraded(

@@ -5,6 +5,8 @@ import pytest
 from tests.support.frozen import old_database
 from tests.support.sql.harness import outcome, rows, run_async
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("version", [4, 5, 21])
 def test_upsert_recognizes_an_old_index(version):
@@ -59,6 +61,7 @@ def test_old_database_keeps_its_versions_of_stems_and_unaccent():
     assert run_async(scenario(21)) == [["18", "'add':1", "11/2"]]
 
 
+@pytest.mark.quick
 def test_old_table_has_derived_names_of_not_null_constraints_and_no_grants_of_maintain():
     script = "CREATE ROLE member; CREATE TABLE t (a int CONSTRAINT lost NOT NULL); GRANT ALL ON t TO member"
     query = """SELECT conname, has_table_privilege('member', 't', 'MAINTAIN') FROM pg_constraint

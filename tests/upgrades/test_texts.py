@@ -8,7 +8,6 @@ from unittest import mock
 import msgspec
 import pytest
 
-from tests.support.breadth import only_in_gate
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.frozen import frozen_rows, old_database, starting_as
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
@@ -19,6 +18,8 @@ from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.catalog.store import descriptor_key, is_descriptor_key
 from txndb.upgrades import texts
 from txndb.upgrades.service import Upgrades
+
+pytestmark = pytest.mark.slow
 
 VIEW_AND_INDEX = """CREATE EXTENSION citext; CREATE TABLE t (k serial PRIMARY KEY, v citext CHECK (v <> ''));
         CREATE UNIQUE INDEX ON t (length(v)) WHERE k > 0; CREATE VIEW v AS SELECT k FROM t WHERE v = 'ONE';
@@ -72,6 +73,7 @@ def test_column_rename_does_not_rewrite_a_view_that_was_migrated_to_a_query_tree
     run_async(run())
 
 
+@pytest.mark.quick
 def test_stored_format_of_a_view_definition_is_stable():
     """Changing the stored form of a view's query tree requires a new format version and a migration."""
 
@@ -122,6 +124,7 @@ def test_migration_converts_extension_names_to_descriptors(first):
     run_async(run())
 
 
+@pytest.mark.quick
 def test_natural_join_in_a_text_ignores_a_column_that_is_added_later():
     async def run():
         _, session = await at_version_4(v={"query": "SELECT x FROM a NATURAL JOIN b"})
@@ -161,6 +164,7 @@ def test_index_whose_values_are_in_the_rows_works_beside_new_columns_and_indexes
     run_async(run())
 
 
+@pytest.mark.quick
 def test_function_with_an_invalid_setting_still_runs():
     async def run():
         script = "CREATE FUNCTION f() RETURNS int LANGUAGE sql SET work_mem = '1MB' AS 'SELECT 1'"
@@ -172,9 +176,7 @@ def test_function_with_an_invalid_setting_still_runs():
 
 @pytest.mark.parametrize(
     "delay_us",
-    only_in_gate(
-        [2_000], [0, 2_000, 7_000], reason="The gate cuts the power at the middle one of these times."
-    ),
+    [0, 2_000, 7_000],
 )
 def test_power_loss_during_the_conversion_preserves_views_and_indexes(monkeypatch, delay_us):
     with monkeypatch.context() as patch, starting_as(4, VIEW_AND_INDEX):

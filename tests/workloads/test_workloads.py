@@ -59,6 +59,7 @@ def test_every_workload_is_registered_and_has_a_checker_model() -> None:
     assert {maker(Random(1)).model for maker in MAKERS.values()} <= {*MODELS, *own}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workload", sorted(EXPECTED_OPERATIONS))
 def test_workload_completes_every_kind_of_operation_without_faults(workload: str) -> None:
     world = World(
@@ -302,7 +303,7 @@ def test_read_of_a_write_rolled_back_to_a_savepoint_is_detected() -> None:
     assert any("rolled back" in text for text in found)
 
 
-@pytest.mark.breadth(reason="It tests a checker of the simulator, which few changes concern.")
+@pytest.mark.long(reason="It is a canary for a checker that other tests run.")
 def test_ddl_workload_detects_a_stale_index_value_that_compares_equal_to_the_new_value(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -314,7 +315,7 @@ def test_ddl_workload_detects_a_stale_index_value_that_compares_equal_to_the_new
     assert "table forms holds" in run_seed(request, 1)[0].violation
 
 
-@pytest.mark.breadth(reason="It tests a checker of the simulator, which few changes concern.")
+@pytest.mark.long(reason="It is a canary for a checker that other tests run.")
 def test_ddl_workload_detects_a_foreign_key_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     async def unchecked(*_: object) -> None:
         return None

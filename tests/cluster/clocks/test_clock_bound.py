@@ -30,6 +30,8 @@ from txndb.sim.seeds import derive
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
 
+pytestmark = pytest.mark.slow
+
 
 def _restart(world: LeaseWorld, number: int, kernel_us: int) -> AutoClock:
     """Kill a node and restart it with `--clock auto` and the given kernel clock error."""
@@ -147,6 +149,7 @@ def test_t1_raising_the_clock_error_bound_does_not_skip_a_concurrently_admitted_
     assert all(latest <= narrowest.error_bound_us for _, latest in _bounds(world))
 
 
+@pytest.mark.quick
 def test_t1_node_admitted_while_the_clock_error_bound_increases_receives_the_new_bound() -> None:
     world = LeaseWorld()
     world.finish(_admit(world, 1, 5_000))
@@ -163,6 +166,7 @@ def test_t1_node_admitted_while_the_clock_error_bound_increases_receives_the_new
     assert JOIN.decode_answer(admitted[0]).error_bound_us == 40_000
 
 
+@pytest.mark.quick
 def test_t1_concurrent_increases_never_lower_the_clock_error_bound() -> None:
     world = LeaseWorld()
     joining = [_admit(world, n, error_us) for n, error_us in ((1, 20_000), (2, 30_000), (3, 25_000))]
@@ -389,6 +393,7 @@ def test_first_node_serves_right_after_startup_although_its_clock_error_is_growi
     assert host.ready and world.node(1).clock.within_bound()
 
 
+@pytest.mark.quick
 def test_first_node_raises_the_clock_error_bound_when_its_own_clock_error_grows() -> None:
     """Regression test: the clock error bound stayed at the clock error measured at the first start. Once the error
     grew beyond the bound, the node might never serve.

@@ -13,7 +13,7 @@ from txndb.sim.run import Request, run_seed
 MAY_2041_US = 1 << 63 - LOGICAL_BITS
 
 
-@pytest.mark.breadth(reason="It concerns dates after 2041, so a release is soon enough.")
+@pytest.mark.slow
 @pytest.mark.parametrize("seed, workload, before_us", [(1, "bank", 2_500_000), (2, "ddl", -(10**15))])
 def test_cluster_works_when_timestamps_exceed_63_bits(monkeypatch, seed, workload, before_us):
     for module in (clocks, backups, pastreader, world):

@@ -17,6 +17,8 @@ from txndb.cluster.wire.messages import JoinRequest, JoinResponse
 from txndb.exceptions import UnavailableError
 from txndb.primitives.ids import NodeId
 
+pytestmark = pytest.mark.slow
+
 HIGH_US = 500_000
 SEPARATE_HOSTS = 3
 """A seed that gives each node its own host."""
@@ -150,6 +152,7 @@ def test_a4_bound_stays_twice_as_large_as_a_recent_error() -> None:
     assert admitted.latest_bound_us == 140_000, "the settled bound has fallen too"
 
 
+@pytest.mark.quick
 def test_largest_recent_error_is_forgotten_after_the_window() -> None:
     errors = RecentErrors(window_us=10)
     samples = [(0, 5), (4, 9), (8, 3), (14, 1), (15, 2), (19, 0), (40, 0)]

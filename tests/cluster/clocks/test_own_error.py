@@ -10,6 +10,8 @@ from tests.support.cluster.clocks import pinned_world, seconds_taken
 from txndb.primitives.ids import make_timestamp
 from txndb.ranges.leaseholder.timestamps import Timestamps
 
+pytestmark = pytest.mark.slow
+
 BOUND_US = 50_000
 
 
@@ -23,6 +25,7 @@ def test_t7_commit_wait_lasts_for_the_measured_clock_error_instead_of_the_clock_
     assert 0.06 <= seconds_taken(world, connection.execute("UPDATE t SET v = 3 WHERE k = 1")) < 0.08
 
 
+@pytest.mark.quick
 def test_t7_commit_wait_uses_the_clock_error_bound_if_the_clock_error_is_not_measured():
     world = pinned_world(BOUND_US, error_us=1_000)
     for host in world.hosts:

@@ -13,6 +13,8 @@ from txndb.cluster.clocks.queries import query_clock
 from txndb.cluster.wire.calls import INCARNATION_SHIFT
 from txndb.cluster.wire.messages import ClockQuery, ClockReply, SequenceResponse, encode_frame
 
+pytestmark = pytest.mark.slow
+
 
 def settled_world():
     world = LeaseWorld(seed=3)
@@ -65,6 +67,7 @@ def test_backlog_of_frames_does_not_hide_a_wrong_clock(monkeypatch, as_drift):
     assert not world.node(1).clock.within_bound()
 
 
+@pytest.mark.quick
 def test_reply_counts_only_for_its_own_query_and_sender():
     world = settled_world()
     node = world.node(1)

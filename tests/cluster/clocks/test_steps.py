@@ -14,6 +14,8 @@ from txndb.exceptions import TxndbError
 from txndb.primitives.ids import physical_us
 from txndb.sim.machine.clocks import EPOCH_US
 
+pytestmark = pytest.mark.slow
+
 HOUR_US = 3_600_000_000
 MONTH_US = 30 * 24 * HOUR_US
 
@@ -41,6 +43,7 @@ def confirmed_time(source):
     return time, steps
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("step_us", [1_500, -1_500, 5 * HOUR_US, -5 * HOUR_US])
 def test_t8_node_time_is_frozen_after_a_clock_step_until_the_step_is_confirmed(step_us):
     source = ScriptedTime()
@@ -153,7 +156,6 @@ def set_all_clocks(world, jump_us):
         host.clock.jump(jump_us)
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("error_us", [0, 1_000], ids=["no error", "fixed error"])
 @pytest.mark.parametrize("step_us", [5_000, -5_000, 45_000, -45_000])
 def test_t8_small_steps_of_a_shared_clock_fail_no_statement_and_hide_no_commit(step_us, error_us):
@@ -336,6 +338,7 @@ def test_t9_node_waits_instead_of_adding_a_time_offset_if_its_clock_is_set_back_
     assert offset_us(world) == 0
 
 
+@pytest.mark.quick
 def test_single_node_recovers_after_its_clock_jumps_beyond_the_largest_timestamp_and_back():
     world = single_node()
     move_clock(world, 1500 * MONTH_US, restarts=False)
@@ -357,6 +360,7 @@ def test_clock_step_in_a_single_node_cluster_fails_no_statement():
     assert world.execute(connection, "SELECT k FROM t") == [(4,)]
 
 
+@pytest.mark.quick
 def test_t9_joining_node_receives_the_clusters_time_offset():
     world = single_node()
     move_clock(world, MONTH_US, restarts=False)

@@ -9,6 +9,8 @@ from txndb.exceptions import TxndbError
 from txndb.sim.machine.clocks import EPOCH_US
 from txndb.sql.session.planning.asof import trusted_now_us
 
+pytestmark = pytest.mark.slow
+
 HOUR_US = 3_600_000_000
 
 
@@ -56,6 +58,7 @@ def test_t8_session_reports_that_its_advisory_locks_are_lost_after_a_clock_step_
         world.execute(holder, "SELECT pg_try_advisory_lock(1)")
 
 
+@pytest.mark.quick
 def test_t8_relative_as_of_system_time_ignores_a_clock_step_that_was_not_yet_detected(world):
     async def read():
         world.node(3).clock.now()

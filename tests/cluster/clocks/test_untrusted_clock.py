@@ -15,6 +15,8 @@ from txndb.primitives.ids import NodeId, physical_us
 from txndb.sim.machine.clocks import EPOCH_US
 from txndb.sql.catalog.store import bootstrap_rows
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     "read", ["SELECT v FROM t ORDER BY k", "SELECT v FROM t WHERE k = 1", "BEGIN READ ONLY"]
@@ -45,6 +47,7 @@ def _gc_thresholds(world: LeaseWorld) -> list[int]:
     return [physical_us(s.replica.state.gc_threshold) for s in slots if s.replica.state is not None]
 
 
+@pytest.mark.quick
 def test_t1_leader_with_an_untrusted_clock_collects_no_garbage() -> None:
     """A leader must not delete old MVCC versions while its clock may be wrong.
 
@@ -86,6 +89,7 @@ def _skew_clocks(world: LeaseWorld) -> None:
     world.hosts[1].clock.jump(2_500_000, as_drift=True)
 
 
+@pytest.mark.quick
 def test_t2_read_at_a_future_timestamp_caused_by_clock_skew_is_reported_as_unavailable() -> None:
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)")
@@ -108,6 +112,7 @@ def test_t2_startup_waits_until_clock_skew_is_corrected() -> None:
     world.finish(reading)
 
 
+@pytest.mark.quick
 def test_t2_bootstrap_is_retried_when_the_clock_is_trusted_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -17,6 +17,8 @@ from txndb.sql.optimizer import columnar, costs
 from txndb.storage.duck import DuckDatabase
 from txndb.storage.engine import WriteBatch
 
+pytestmark = pytest.mark.slow
+
 TOTAL = "SELECT v % 2, sum(v) FROM t GROUP BY 1 ORDER BY 1"
 
 
@@ -240,6 +242,7 @@ def test_columnar_copy_is_not_read_after_applying_changes_to_it_failed(error, mo
     assert world.execute(reader, ROWS) == [(1, 1)]
 
 
+@pytest.mark.quick
 def test_duckdb_checkpoint_does_not_disturb_an_open_reader():
     database = DuckDatabase(None, 1 << 26, 0, in_memory=True)
     database.connect().write([("CREATE TABLE copies.t AS SELECT range AS k FROM range(10)", {})], {})

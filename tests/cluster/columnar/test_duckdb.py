@@ -10,6 +10,8 @@ import txndb
 from tests.support.sql.columnar_answers import answer
 from tests.support.sql.duckdb_probe import probing
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def probe():
@@ -58,6 +60,7 @@ def test_queries_that_trigger_duckdb_optimizer_bugs_return_correct_results(conne
     assert "copies." in compare(connection, probe, query)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("pattern", "is_sent"),
     [("%t%x%1", True), ("%x_ 1%", True), ("%t%e%x_", False), ("%t%e\\%", False), ("%" + "x" * 300, False)],
@@ -67,11 +70,11 @@ def test_only_cheap_like_patterns_are_sent_to_duckdb(connection, probe, pattern,
     assert ("LIKE" in sent) == is_sent
 
 
+@pytest.mark.quick
 def test_strpos_with_a_long_substring_is_not_sent_to_duckdb(connection, probe):
     assert "strpos" not in compare(connection, probe, "SELECT sum(strpos(body, repeat('x', 300))) FROM t")
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("further", ["t.b <> u.b", "t.b + u.b = 0", "(t.b = u.id OR t.id = u.b)"])
 @pytest.mark.parametrize(
     ("query", "operator"),
@@ -101,6 +104,7 @@ def test_condition_that_is_slow_to_plan_is_not_sent_to_duckdb(connection, probe)
     assert "+" not in compare(connection, probe, f"SELECT count(*) FROM t WHERE {total} > 0")
 
 
+@pytest.mark.quick
 def test_deeply_nested_group_by_is_not_sent_to_duckdb_in_full(connection, probe):
     source = "t"
     for _ in range(15):

@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.breadth import only_in_gate
 from tests.support.cluster.columnar import (
     GROUPS,
     ROWS,
@@ -21,6 +20,8 @@ from txndb.cluster.columnar import dispatch
 from txndb.exceptions import ColumnarMemoryError, SqlError
 from txndb.sql.ddl.index_data import backfill
 from txndb.storage.duck import DuckConnection
+
+pytestmark = pytest.mark.slow
 
 TOTAL = "SELECT v % 2, sum(v), avg(v), count(*) FROM t WHERE k > 1 GROUP BY 1 ORDER BY 1"
 LOCKS = "the transaction takes locks, or has written to one of the tables"
@@ -111,11 +112,7 @@ def _create_query_tables(world):
 
 @pytest.mark.parametrize(
     "distribution",
-    only_in_gate(
-        ["broadcast", "shuffle"],
-        ["auto", "broadcast", "shuffle"],
-        reason="The planner chooses between the two that the gate forces.",
-    ),
+    ["auto", "broadcast", "shuffle"],
 )
 def test_fully_and_partly_columnar_queries_match_the_row_engine(distribution):
     world = with_table(started=1)
@@ -186,6 +183,7 @@ def test_query_falls_back_to_the_row_engine_when_duckdb_is_busy(monkeypatch):
     assert outcome(world, connection, TOTAL) == "DuckDB is busy with other queries"
 
 
+@pytest.mark.quick
 def test_untested_version_of_duckdb_is_not_used(monkeypatch):
     extra = " ".join(
         tomllib.loads(Path("pyproject.toml").read_text())["project"]["optional-dependencies"]["columns"]
@@ -196,6 +194,7 @@ def test_untested_version_of_duckdb_is_not_used(monkeypatch):
     assert not dispatch.is_installed.__wrapped__()
 
 
+@pytest.mark.quick
 def test_explain_reports_missing_duckdb(monkeypatch):
     world = with_table(started=1)
     monkeypatch.setattr(dispatch, "is_installed", lambda: False)
@@ -222,11 +221,7 @@ def test_columnar_query_runs_on_one_node_that_has_all_ranges_even_after_replicas
 
 @pytest.mark.parametrize(
     "zone",
-    only_in_gate(
-        ["Australia/Lord_Howe"],
-        ["Europe/Berlin", "America/Sao_Paulo", "Australia/Lord_Howe"],
-        reason="The gate makes the same check in another time zone.",
-    ),
+    ["Europe/Berlin", "America/Sao_Paulo", "Australia/Lord_Howe"],
 )
 def test_time_zone_conversions_around_dst_transitions_match_the_row_engine(zone):
     world = with_table(started=1)
@@ -259,6 +254,7 @@ def test_query_that_runs_out_of_memory_is_retried_with_exclusive_use_of_duckdb(m
     assert (idle, workers._idle.qsize()) == ([1, 0], 2)
 
 
+@pytest.mark.quick
 def test_explain_analyze_includes_the_time_of_a_columnar_subplan():
     world = with_table(started=1)
     ((text,),) = world.execute(forced(world), "EXPLAIN (ANALYZE, FORMAT JSON) SELECT stddev(v) FROM t")

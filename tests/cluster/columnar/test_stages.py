@@ -30,6 +30,8 @@ from txndb.resources.scheduler import TENANT
 from txndb.sql.columnar import exchanges
 from txndb.storage.duck import DuckConnection, DuckDatabase
 
+pytestmark = pytest.mark.slow
+
 JOIN = "SELECT a.w % 7, count(*), sum(b.k) FROM t a JOIN t b ON b.w = 99 - a.k GROUP BY 1 ORDER BY 1"
 TOTAL = "SELECT v % 2, sum(v), avg(v), count(*) FROM t WHERE k > 1 GROUP BY 1 ORDER BY 1"
 STAGE = re.compile(r"Stage \d+: (\w+) from (.*) \(nodes=(\S+) tasks=\d+ rows=(\d+) reruns=(\d+)\)")
@@ -505,6 +507,7 @@ def test_spread_query_falls_back_to_rows_when_duckdb_is_busy(waiting_queries):
 # --- pieces
 
 
+@pytest.mark.quick
 def test_pieces_are_shared_as_evenly_as_their_replicas_allow():
     rng = Random(1)
     for _ in range(50):
@@ -513,6 +516,7 @@ def test_pieces_are_shared_as_evenly_as_their_replicas_allow():
         assert set(Counter(share_out(candidates, Counter()).values()).values()) == {2}
 
 
+@pytest.mark.quick
 def test_key_ranges_select_each_key_in_them_exactly_once():
     rng = Random(2)
 

@@ -10,6 +10,8 @@ from txndb.exceptions import InternalError, UnavailableError
 from txndb.primitives.metric_labels import labeled
 from txndb.resources.duties import Alarm, Duty
 
+pytestmark = pytest.mark.slow
+
 VIEW = "SELECT running, last_success IS NOT NULL, failures, last_error FROM txndb_internal.duties "
 OF_TEST = VIEW + "WHERE node_id = 1 AND duty = 'test'"
 
@@ -101,6 +103,7 @@ def test_alarm_that_rings_during_a_run_causes_one_more(world_with):
     assert len(runs) == 2
 
 
+@pytest.mark.quick
 def test_duty_runs_in_the_first_round_in_which_it_is_needed(world_with):
     needs, runs = [], []
     world = world_with(1000, lambda: runs.append(None), runs_at_start=True, is_needed=lambda: needs)

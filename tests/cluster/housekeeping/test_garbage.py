@@ -27,6 +27,8 @@ from txndb.storage import mvcc
 from txndb.storage.versioned import VersionedEngine
 from txndb.storage.views import KeysWithHistory
 
+pytestmark = pytest.mark.slow
+
 ROWS = 40
 
 
@@ -206,6 +208,7 @@ def test_z4_restarted_node_reads_none_of_its_rows(monkeypatch):
     assert [replica.state.measured_bytes for replica in world.node(1).store.leaders()][1:] == sizes
 
 
+@pytest.mark.quick
 def test_z4_late_ingest_does_not_bring_back_a_row_whose_tombstone_is_being_collected(monkeypatch):
     without_garbage_collection(monkeypatch)
     world = LeaseWorld()

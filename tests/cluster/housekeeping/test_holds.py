@@ -7,6 +7,8 @@ from txndb.exceptions import SnapshotTooOldError
 from txndb.sim.machine.process import SHORT_VERSIONS_US
 from txndb.sql.ddl.index_data import backfill
 
+pytestmark = pytest.mark.slow
+
 TTL_S = SHORT_VERSIONS_US / 1e6
 HOLDS = "SELECT kind, holder FROM txndb_internal.history_holds"
 
@@ -47,6 +49,7 @@ def test_z5_hold_ends_at_the_limit_backup_hold(world):
         keep_reading(world, reader, 4 * TTL_S)
 
 
+@pytest.mark.quick
 def test_z5_idle_session_holds_nothing(world):
     reader, _ = reader_of_old_rows(world)
     world.wait(1.9 * TTL_S)

@@ -19,6 +19,8 @@ from txndb.storage.extents import garbage as extent_garbage
 from txndb.storage.extents import sizes as extent_sizes
 from txndb.storage.versioned import VersionedEngine
 
+pytestmark = pytest.mark.slow
+
 RANGES = 6
 RANGE_ROWS = 100
 
@@ -140,6 +142,7 @@ def test_conversion_of_an_older_store_takes_a_tenth_of_the_time(monkeypatch):
     assert world.node(1).engine.is_migrated
 
 
+@pytest.mark.quick
 def test_pacer_saves_up_no_more_than_its_credit():
     world = LeaseWorld(started=1)
     pacer = Pacer(world.node(1).env.time, share=0.1, credit_us=100_000)

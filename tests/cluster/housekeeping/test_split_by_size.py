@@ -15,6 +15,8 @@ from txndb.storage import extent_map as extents
 from txndb.storage.extents import sizes as extent_sizes
 from txndb.txn.routing import encode_descriptor, meta_key
 
+pytestmark = pytest.mark.slow
+
 
 def _set_max_range_bytes(monkeypatch: pytest.MonkeyPatch, size: int) -> None:
     monkeypatch.setattr(
@@ -41,6 +43,7 @@ def test_a_range_that_grows_is_split_by_size(monkeypatch: pytest.MonkeyPatch) ->
         assert world.at(number, "SELECT count(*), sum(k), sum(length(v)) FROM t") == expected
 
 
+@pytest.mark.quick
 def test_a_range_that_is_loaded_in_bulk_is_split_evenly_without_a_scan(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -165,6 +168,7 @@ def _replica_counts(world: LeaseWorld) -> set[int]:
     return {len(descriptor.replicas) for descriptor in world.node(1).descriptors()}
 
 
+@pytest.mark.quick
 def test_meta_index_write_with_an_unknown_outcome_is_retried(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -213,6 +217,7 @@ def test_node_gets_no_replica_until_it_has_joined() -> None:
     assert _replica_counts(world) == {2}
 
 
+@pytest.mark.quick
 def test_joining_node_does_not_become_a_voter_early_when_its_seed_node_restarts() -> None:
     """A node is killed halfway through joining, and restarts after its seed node (the member that it joins through) has
     restarted too.

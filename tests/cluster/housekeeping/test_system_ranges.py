@@ -17,6 +17,7 @@ def spans(world):
     return [(one.start, one.end) for one in world.node(1).descriptors()]
 
 
+@pytest.mark.slow
 def test_quorum_loss_in_the_first_user_table_delays_neither_logins_nor_other_tables():
     world = PlaceWorld(spare=2, rebalance=False, node_dead_after=600_000_000)
     world.sql("ALTER TABLE t SPLIT AT VALUES (50)", "CREATE TABLE other AS SELECT 1 AS k")
@@ -45,6 +46,7 @@ def test_new_cluster_separates_system_ranges_from_table_ranges_before_its_first_
     assert spans(LeaseWorld(started=1)) == SEPARATE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_cluster_from_an_earlier_release_separates_system_ranges_from_table_ranges_after_a_restart(
     monkeypatch, nodes
@@ -66,6 +68,7 @@ def test_cluster_from_an_earlier_release_separates_system_ranges_from_table_rang
     assert world.at(nodes, "TABLE t") == [(1,)]
 
 
+@pytest.mark.slow
 def test_system_ranges_do_not_merge_with_table_ranges_after_unsplit_or_drop_table():
     world = PlaceWorld(ranges=2, range_merge_after=1_000_000)
     world.sql("ALTER TABLE t UNSPLIT ALL")

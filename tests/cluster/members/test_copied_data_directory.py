@@ -33,6 +33,7 @@ def test_p7_copied_data_directory_is_refused_while_the_original_node_runs() -> N
     assert world.at(2, "INSERT INTO t VALUES (1) RETURNING k") == [(1,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("original_runs", [True, False])
 def test_p7_outdated_copy_of_a_data_directory_is_refused(original_runs: bool) -> None:
     """A node restarts after its data directory was copied. Its peers can then tell that the copy is outdated, even
@@ -50,6 +51,7 @@ def test_p7_outdated_copy_of_a_data_directory_is_refused(original_runs: bool) ->
         )
 
 
+@pytest.mark.slow
 def test_p7_copied_data_directory_is_refused_despite_corrupted_messages() -> None:
     """A starting node checks whether another process already uses its node id.
 

@@ -12,6 +12,8 @@ from txndb.cluster.members.failure_detector import PROBES, FailureDetector
 from txndb.cluster.wire.messages import Report
 from txndb.sim.nemesis import both
 
+pytestmark = pytest.mark.slow
+
 SECOND = 1_000_000
 
 
@@ -52,6 +54,7 @@ def test_broken_link_makes_only_its_two_ends_suspect_each_other():
     assert {node: list(one.suspects) for node, one in detectors.items() if one.suspects} == {1: [2], 2: [1]}
 
 
+@pytest.mark.quick
 def test_gossip_cannot_overstate_how_long_a_node_has_been_silent():
     detector = FailureDetector(Random(1))
     detector.on_heard(2, {})

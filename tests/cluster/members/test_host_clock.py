@@ -17,6 +17,8 @@ from txndb.primitives.ids import NodeId
 from txndb.sim.machine.host import Parts, SimEnvironment
 from txndb.sim.machine.process import NodeCore, open_node
 
+pytestmark = pytest.mark.slow
+
 UNSYNCHRONISED_US = 1 << 62
 
 
@@ -160,6 +162,7 @@ def test_nodes_of_a_rebooted_host_start_without_a_lost_member() -> None:
     assert world.node(3).node == 4
 
 
+@pytest.mark.quick
 def test_rebooted_node_does_not_wait_for_a_member_that_never_started() -> None:
     """After a host reboot, a node that holds the only replica of every range must start on its own.
 

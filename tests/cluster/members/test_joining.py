@@ -6,6 +6,7 @@ from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.node import Node
 
 
+@pytest.mark.slow
 def test_join_is_completed_by_another_member_if_the_seed_node_dies():
     world = LeaseWorld(machines=4)
     newcomer = world.hosts[3]
@@ -26,6 +27,7 @@ def test_restarted_member_stops_announcing_itself_to_a_dead_seed_node():
     assert "announce" not in [task.get_name() for task in world.node(3)._tasks]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["no node is listening", "another node answers there (node 2 "])
 def test_node_is_refused_until_its_advertised_address_reaches_it(cause, monkeypatch):
     world = LeaseWorld(machines=4)

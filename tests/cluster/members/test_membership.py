@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from tests.support.breadth import first_seeds_in_gate
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.members.joining import JOIN
 from txndb.cluster.wire.envelopes import PROTOCOL_VERSION
@@ -18,7 +17,10 @@ from txndb.releases.versions import BINARY_VERSION
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.process import NodeCore
 
+pytestmark = pytest.mark.slow
 
+
+@pytest.mark.quick
 def test_new_address_of_a_member_is_used_before_it_is_committed() -> None:
     """A member announces a new address while the cluster has no quorum, and its peer must use that address at once.
 
@@ -93,7 +95,6 @@ def _all_members_run(world: LeaseWorld, newcomer: SimHost) -> bool:
     return newcomer.ready and sorted(known) == [1, 2, 3, core.node.node]
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("lost", [1, 2])
 @pytest.mark.parametrize("how", ["answer", "outcome", "newcomer"])
 def test_retried_join_does_not_register_a_second_member(lost: int, how: str) -> None:
@@ -132,7 +133,7 @@ def test_retried_join_does_not_register_a_second_member(lost: int, how: str) -> 
     assert _all_members_run(world, newcomer)
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, [1, 3]), ids=["one-host", "several-hosts"])
+@pytest.mark.parametrize("seed", [1, 3], ids=["one-host", "several-hosts"])
 def test_node_that_repeatedly_loses_power_while_joining_is_added_exactly_once(seed: int) -> None:
     world = LeaseWorld(seed=seed)
     newcomer = _newcomer(world)

@@ -19,6 +19,8 @@ from txndb.sql.statistics.refresh import Refresher
 from txndb.testing.world import SimulatedCluster
 from txndb.upgrades import texts
 
+pytestmark = pytest.mark.slow
+
 SIZES = SMALL, MEDIUM, LARGE = 2, 10, 18
 SCHEMA = """
 CREATE TABLE kinds (id int PRIMARY KEY); INSERT INTO kinds VALUES (1);
@@ -137,6 +139,7 @@ def test_each_step_of_a_long_migration_costs_the_same(monkeypatch):
     assert min(calls[-3:]) <= 1.1 * min(calls[1:4])
 
 
+@pytest.mark.quick
 def test_table_that_one_transaction_creates_and_drops_reloads_no_other(monkeypatch):
     async def check():
         database, session = await with_partitions(SMALL)

@@ -5,6 +5,8 @@ from msgspec.structs import replace
 
 from tests.support.cluster.clients import OK, WAITS, Client
 
+pytestmark = pytest.mark.slow
+
 REFERENCE = "ALTER TABLE u SET TABLESPACE txndb_reference"
 
 
@@ -47,7 +49,6 @@ def test_second_change_waits_and_then_sees_the_first(world, setup, first, second
     assert older.outcome() == outcome
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize(
     "statement",
     [
@@ -67,6 +68,7 @@ def test_ddl_does_not_turn_a_wait_for_a_row_into_an_abort(world, statement, is_w
     assert older.outcome() == OK
 
 
+@pytest.mark.quick
 def test_savepoint_releases_locks_after_a_temporary_table(world):
     Client(
         world, 2, "BEGIN", "CREATE TEMPORARY TABLE s ()", "SAVEPOINT s", "UPDATE t SET v = 0", "ROLLBACK TO s"

@@ -7,7 +7,6 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from tests.support.breadth import first_seeds_in_gate
 from tests.support.sql.harness import Database, outcome, run_async
 from tests.support.sql.two_sessions import clients
 from txndb.sql import bridge
@@ -17,6 +16,8 @@ from txndb.sql.ddl.relations.recursion import clones
 from txndb.sql.session.blocks import migrations
 from txndb.sql.session.ddl_attempts import DdlAttempt
 from txndb.testing.world import SimulatedCluster
+
+pytestmark = pytest.mark.slow
 
 SCHEMA = """
 CREATE TABLE kinds (id int PRIMARY KEY); INSERT INTO kinds VALUES (1);
@@ -74,7 +75,7 @@ async def history_of(seed):
     return history
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(3)))
+@pytest.mark.parametrize("seed", range(3))
 def test_random_ddl_has_the_results_of_visiting_every_partition(seed, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(bridge, "STATEMENT_TURN_STEPS", 1)
@@ -107,6 +108,7 @@ def test_tables_of_a_migration_follow_its_statements_and_savepoints():
     run_async(check())
 
 
+@pytest.mark.quick
 def test_catalog_and_changed_keys_are_the_same_in_batches_as_at_once(monkeypatch):
     async def check():
         database = Database()
@@ -164,7 +166,6 @@ def test_new_partition_conflicts_with_a_sibling_that_moves_and_leaves_the_parent
     assert results.count(None) == 1, results
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", ["READ COMMITTED", "SERIALIZABLE"])
 @pytest.mark.parametrize("first", [0, 1])
 def test_new_partition_never_misses_a_concurrent_foreign_key_to_its_parent(pair, level, first):

@@ -6,6 +6,8 @@ from msgspec.structs import replace
 from tests.support.cluster.clients import OK, WAITS, Client
 from tests.support.cluster.lease_world import leased
 
+pytestmark = pytest.mark.slow
+
 WRITE = "UPDATE t SET v = v + 1 WHERE k = 1"
 OTHER_WRITE = "UPDATE t SET v = v + 1 WHERE k = 2"
 ADD_COLUMN = "ALTER TABLE t ADD w int"
@@ -25,7 +27,6 @@ LOCKING_ALL_ROWS = [
 ]
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", ["READ COMMITTED", "SERIALIZABLE"])
 @pytest.mark.parametrize("statements", [[ADD_COLUMN], *LOCKING_ALL_ROWS], ids="; ".join)
 def test_migration_waits_for_a_younger_writer(world, statements, level):
@@ -111,6 +112,7 @@ def test_backfill_waits_for_the_writers_of_its_source_before_it_shuts_out_any(wo
     assert migration.outcome() == OK
 
 
+@pytest.mark.quick
 def test_index_build_lets_children_be_inserted(world):
     migration = Client(world, 1, "BEGIN", INDEX)
     writer = Client(world, 2, "BEGIN", "INSERT INTO child (t) VALUES (1)")
@@ -156,7 +158,6 @@ def test_waiter_that_blocks_a_present_user_passes_the_request(world):
     assert (present.outcome(), migration.outcome()) == (OK, OK)
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("second", ["CREATE INDEX ON u (v)", "UPDATE u SET v = 2"])
 @pytest.mark.parametrize("level", ["READ COMMITTED", "SERIALIZABLE"])
 def test_true_deadlock_fails_the_migration(world, second, level):
@@ -345,7 +346,6 @@ def test_idle_reader_does_not_keep_the_writers_of_a_rewritten_table_waiting(worl
     assert reader.do("SELECT sum(v) FROM t") == [(61,)]
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("level", ["READ COMMITTED", "SERIALIZABLE"])
 @pytest.mark.parametrize("away", ["RENAME TO old", "SET SCHEMA archive"])
 def test_write_during_a_swap_of_tables_lands_in_the_new_table(away, level):

@@ -7,6 +7,8 @@ import pytest
 from tests.support.cluster.clients import OK, WAITS, Client
 from txndb.sql.catalog import uses
 
+pytestmark = pytest.mark.slow
+
 WRITE = "UPDATE t SET v = 0 WHERE k = 1"
 ADD_CHILD = "INSERT INTO child (t) VALUES (1)"
 ADD_COLUMN = "ALTER TABLE t ADD w int"
@@ -112,6 +114,7 @@ def test_autocommit_change_gives_way_when_its_commit_deadlocks(world, before, ch
     assert (user.send(after, "COMMIT", within_s=5), migration.outcome(5)) == (OK, OK)
 
 
+@pytest.mark.quick
 def test_exclusive_lock_lets_writers_of_other_tables_read(world):
     Client(world, 2, "BEGIN", "LOCK t IN EXCLUSIVE MODE")
     assert Client(world, 3).send("UPDATE u SET v = (SELECT max(v) FROM t)") == OK

@@ -4,6 +4,8 @@ import pytest
 
 from tests.support.cluster.clients import OK, WAITS, Client
 
+pytestmark = pytest.mark.slow
+
 WRITE = "UPDATE t SET v = v + fee() WHERE k = 1"
 REFERENCE = "ALTER TABLE u SET TABLESPACE txndb_reference"
 TOTALS = "CREATE MATERIALIZED VIEW m AS TABLE t; CREATE UNIQUE INDEX ON m (k)"
@@ -107,6 +109,7 @@ def test_released_lookups_are_checked_again(world):
     assert user.do("SELECT v, fee() FROM t WHERE k = 1") == [(11, 2)]
 
 
+@pytest.mark.quick
 def test_snapshot_isolation_keeps_all_lookups(world):
     user = Client(world, 2, "BEGIN ISOLATION LEVEL REPEATABLE READ", "SELECT fee()")
     migration = Client(world, 1)

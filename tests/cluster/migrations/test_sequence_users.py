@@ -4,6 +4,8 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("ddl", ["ALTER SEQUENCE s RESTART WITH 500", "DROP SEQUENCE s"])
 @pytest.mark.parametrize(

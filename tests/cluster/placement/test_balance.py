@@ -14,6 +14,7 @@ from txndb.ranges.lockitems import EXCLUSIVE
 from txndb.ranges.meter import Meter
 
 
+@pytest.mark.slow
 def test_rebalancing_evens_out_replicas_and_then_stops():
     world = PlaceWorld(5, 9)  # With the range of system data, there are ten.
     world.until(lambda: [len(node.store.slots) for node in world.running()] == [6] * 5)
@@ -25,6 +26,7 @@ def test_rebalancing_evens_out_replicas_and_then_stops():
     world.assert_consistent()
 
 
+@pytest.mark.slow
 def test_ranges_survive_the_loss_of_a_site():
     world = PlaceWorld(5, 2, localities=("site=a", "site=a", "site=a", "site=b", "site=c"))
     world.until(lambda: all(nodes[1:] == [4, 5] for nodes in world.holders()))
@@ -34,6 +36,7 @@ def test_ranges_survive_the_loss_of_a_site():
     assert world.at(4, "UPDATE t SET v = '' WHERE k IN (1, 99) RETURNING k") == [(1,), (99,)]
 
 
+@pytest.mark.slow
 def test_busy_range_splits_at_its_load_median_and_merges_when_idle(monkeypatch):
     monkeypatch.setattr("txndb.cluster.placement.load_splits.SAMPLING_S", 2.0)
     world, rng = PlaceWorld(range_split_load=50, range_merge_after=2_000_000), Random(1)

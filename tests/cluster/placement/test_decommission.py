@@ -8,6 +8,8 @@ from msgspec.structs import replace
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.policy import DecommissionStage
 
+pytestmark = pytest.mark.slow
+
 
 def members(world):
     return [sorted(node.membership.members) for node in world.running()]
@@ -76,6 +78,7 @@ def test_zone_configuration_of_a_dropped_table_does_not_block_decommissioning():
     world.sql("DROP TABLE u", "ALTER NODE 4 DECOMMISSION")
 
 
+@pytest.mark.quick
 def test_nodes_draining_together_do_not_bounce_range_leases_between_them():
     world = PlaceWorld(3)
     nodes = world.running()

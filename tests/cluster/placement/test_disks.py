@@ -23,6 +23,7 @@ def add_replicas(node, count, size):
     node.disk = DiskUse(node.disk.stored_bytes + count * size, node.disk.free_bytes - count * size)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_rebalancing_fills_disks_of_different_sizes_evenly_and_then_stops(seed):
     rng = Random(seed)
@@ -54,6 +55,7 @@ def test_replica_repair_uses_a_nearly_full_node_only_if_no_other_node_has_room()
     assert choose_change(voters, [filling], Zone(), balance=True) == (Reason.REPAIR, 4, 3)
 
 
+@pytest.mark.slow
 def test_replicas_move_off_a_node_before_its_small_disk_is_full():
     world = PlaceWorld(4, 7)
     world.sql("UPDATE t SET v = repeat('x', 20000)")

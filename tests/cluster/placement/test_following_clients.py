@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from tests.support.cluster.placement_world import ROWS, PlaceWorld
 from txndb.resources.scheduler import Scheduler
 
@@ -37,6 +39,7 @@ def leaseholders(world):
     return {node for node, _ in leases(world).values()}
 
 
+@pytest.mark.slow
 def test_leases_move_to_the_only_busy_gateway_and_are_rebalanced_when_clients_use_all_gateways():
     world = PlaceWorld(ranges=RANGES)
     read_from(world, [3], 22)
@@ -61,6 +64,7 @@ def test_lease_preferences_keep_leases_from_moving_to_the_busiest_gateway():
     assert leaseholders(world) == {1}
 
 
+@pytest.mark.slow
 def test_leases_do_not_move_to_a_gateway_that_was_recently_overloaded(monkeypatch):
     world = PlaceWorld(ranges=RANGES)
     with monkeypatch.context() as patch:  # Statements take no virtual time, so no queue would form by itself.

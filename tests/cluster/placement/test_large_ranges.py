@@ -10,6 +10,8 @@ from tests.support.cluster.placement_world import ROWS, PlaceWorld
 from txndb.cluster import node
 from txndb.cluster.options import RaftOptions
 
+pytestmark = pytest.mark.slow
+
 DEFAULT_MB = "SELECT range_max_bytes >> 20 FROM txndb_internal.zones WHERE table_id IS NULL"
 CONFIGURE = "ALTER RANGE default CONFIGURE ZONE"
 
@@ -72,6 +74,7 @@ def test_distributed_query_shares_a_large_range_among_its_replicas(divided):
     assert outcome(divided, connection, query) == [1, 2, 3]
 
 
+@pytest.mark.quick
 def test_leader_keeps_more_of_a_large_ranges_log():
     options = RaftOptions()
     assert [options.retained_bytes(size << 20) >> 20 for size in (1, 64, 400, 512, 5000)] == [

@@ -1,9 +1,13 @@
 """Nodes on one machine form one failure domain, which holds at most one replica of each range (rule G16)."""
 
+import pytest
+
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.placement.allocator import NodeView, choose_change
 from txndb.cluster.policy import Zone
+
+pytestmark = pytest.mark.slow
 
 
 def on_machines(*names):
@@ -34,6 +38,7 @@ def test_ranges_have_one_replica_per_machine_as_machines_are_added(monkeypatch):
     world.assert_consistent()
 
 
+@pytest.mark.quick
 def test_allocator_prefers_a_machine_without_a_replica_over_balance_between_regions():
     def view(node, region, machine):
         return NodeView(node, (f"region={region}", *on_machines(machine)), live=True, is_eligible=True)

@@ -11,6 +11,8 @@ from txndb.ranges import api
 from txndb.sim.options import SHORT_LOGS
 from txndb.storage import mvcc
 
+pytestmark = pytest.mark.slow
+
 
 def before_the_merge(monkeypatch, do):
     """Run `do` once, just before a range merge, when all replicas of the right-hand range are frozen.
@@ -54,7 +56,6 @@ def test_G14_range_frozen_for_a_merge_serves_again_after_its_leader_dies(monkeyp
     world.assert_consistent()
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("again", [False, True], ids=["merged", "split again"])
 @pytest.mark.parametrize("raft", [RaftOptions(), RaftOptions(**SHORT_LOGS)], ids=["log", "snapshot"])
 def test_G14_node_that_missed_a_merge_catches_up(monkeypatch, raft, again):
@@ -95,6 +96,7 @@ def test_K1_range_merge_waits_until_locks_are_released():
     world.until(lambda: len(world.ranges()) == 1)
 
 
+@pytest.mark.quick
 def test_R1_delayed_duplicate_split_request_does_not_revive_a_merged_range():
     world = PlaceWorld(3, 2, range_merge_after=1)
     right, sender = world.ranges()[1], world.node(1).sender
@@ -108,7 +110,6 @@ def test_R1_delayed_duplicate_split_request_does_not_revive_a_merged_range():
     world.assert_consistent()
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("restart", [False, True], ids=["running", "restarted"])
 @pytest.mark.parametrize("range_id", [2, 3], ids=["left", "right"])
 def test_G5_replica_that_was_uninitialized_during_a_merge_is_cleaned_up(monkeypatch, range_id, restart):

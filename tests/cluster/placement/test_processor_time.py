@@ -70,7 +70,7 @@ class Model:
         ]
 
 
-@pytest.mark.each_value_in_gate
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("clients_follow", [False, True])
 def test_busy_buckets_spread_evenly_whatever_the_idle_ones_do(seed, clients_follow):
@@ -160,6 +160,7 @@ def loaded(world, statements_of):
         world.start(work(world.connect(host.machine), Random(host.machine)))
 
 
+@pytest.mark.slow
 def test_a_slow_cluster_spreads_one_busy_range_over_all_nodes_and_then_stays_still():
     world = PlaceWorld(5)
     loaded(world, lambda rng: [f"UPDATE t SET v = '' WHERE k = {rng.randrange(ROWS)}"])
@@ -184,6 +185,7 @@ def test_a_slow_cluster_spreads_one_busy_range_over_all_nodes_and_then_stays_sti
     assert min(shares()) / sum(shares()) > 0.1 and max(shares()) / sum(shares()) < 0.33
 
 
+@pytest.mark.slow
 def test_a_busy_range_whose_commits_span_it_is_named_with_advice():
     world = PlaceWorld()
     update = "UPDATE t SET v = '' WHERE k IN ({}, {})"
@@ -194,6 +196,7 @@ def test_a_busy_range_whose_commits_span_it_is_named_with_advice():
     assert len(world.ranges()) == 1
 
 
+@pytest.mark.slow
 def test_two_equally_busy_ranges_on_three_nodes_are_not_split():
     world = PlaceWorld(ranges=2)
     loaded(world, lambda rng: [f"UPDATE t SET v = '' WHERE k = {rng.randrange(ROWS)}"] * 2)

@@ -1,10 +1,14 @@
 """Replica repair when nodes become unresponsive, die or return (rules G5, G10 and G11)."""
 
+import pytest
+
 from tests.support.cluster.duties import without_garbage_collection
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.encoding.keys import KEY_MAX, KEY_MIN, data_span
 from txndb.sim.machine.network import NetworkOptions
 from txndb.sim.nemesis import both
+
+pytestmark = pytest.mark.slow
 
 
 def test_G10_a_dead_node_is_replaced_and_deletes_its_stale_replicas_when_it_comes_back():
@@ -39,6 +43,7 @@ def test_G10_G5_one_broken_link_does_not_cause_replica_removal():
     assert world.holders() == [[1, 2, 3]] and world.node(3).store.descriptors()
 
 
+@pytest.mark.quick
 def test_under_replicated_range_is_reported_and_repaired_when_a_node_joins():
     world = PlaceWorld(3, spare=1)
     world.hosts[2].kill()

@@ -51,6 +51,7 @@ def test_repaired_node_gets_replicas_soon_and_is_forgiven_after_a_day():
     assert record.skipped(setbacks.FORGOTTEN_AFTER_US + 2) == set()
 
 
+@pytest.mark.slow
 def test_node_that_crashes_whenever_it_receives_a_replica_must_run_ever_longer_for_the_next(monkeypatch):
     monkeypatch.setattr(replicate_queue, "LEARNER_TIMEOUT_US", 500_000)
     world = PlaceWorld(nodes=3, spare=1, rebalance=False)

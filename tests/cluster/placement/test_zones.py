@@ -1,6 +1,10 @@
 """CONFIGURE ZONE and cluster settings."""
 
+import pytest
+
 from tests.support.cluster.placement_world import PlaceWorld
+
+pytestmark = pytest.mark.slow
 
 SITES = ("region=eu,zone=a", "region=eu,zone=b", "region=us,zone=a", "region=us,zone=b", "region=us,zone=c")
 
@@ -67,6 +71,7 @@ def test_cluster_settings_reach_a_node_that_was_down_and_survive_restarts():
     assert world.at(1, "SHOW CLUSTER SETTINGS")[1:3] == [("snapshot_rate", "32MB"), ("rebalance", "off")]
 
 
+@pytest.mark.quick
 def test_invalid_or_unauthorized_admin_statements_fail_without_effect():
     world, zone = PlaceWorld(1, localities=SITES), "ALTER TABLE t CONFIGURE ZONE USING"
     refused = {

@@ -6,10 +6,13 @@ from tests.support.backup.databases import code, now, rows
 from tests.support.backup.databases import one as one
 from tests.support.backup.databases import other as other
 
+pytestmark = pytest.mark.slow
+
 ZONES = "SELECT table_name, num_replicas FROM txndb_internal.zones WHERE table_id IS NOT NULL ORDER BY 1"
 ABROAD = "CONFIGURE ZONE USING constraints = '[-region=us]'"
 
 
+@pytest.mark.quick
 def test_rollback_undoes_zones_and_cluster_settings(one):
     def state():
         return rows(one, ZONES), rows(one, "SHOW CLUSTER SETTING rebalance")

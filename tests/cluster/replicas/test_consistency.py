@@ -8,6 +8,8 @@ from txndb.encoding.keys import KEY_MAX, LIVE, TABLES
 from txndb.ranges.command import ChecksumCommand
 from txndb.storage.engine import WriteBatch
 
+pytestmark = pytest.mark.slow
+
 
 def lose_a_row(world, number):
     engine, batch = world.node(number).engine.physical, WriteBatch()
@@ -26,6 +28,7 @@ def test_diverged_replica_is_quarantined_and_rebuilt(number):
     assert quarantined == {1: 0, 2: 0, 3: 0, number: 1}
 
 
+@pytest.mark.quick
 def test_no_replica_is_quarantined_if_no_quorum_agrees():
     world = PlaceWorld(consistency_check_interval=1_000_000)
     for number in (1, 2):

@@ -7,6 +7,8 @@ from tests.support.cluster.placement_world import ROWS, PlaceWorld
 from txndb.cluster.placement import placement
 from txndb.cluster.replicas.store import active_ranges
 
+pytestmark = pytest.mark.slow
+
 LAST_ROW = f"k = {ROWS - 1}"
 
 
@@ -63,6 +65,7 @@ def test_rounds_that_a_large_cluster_skips_hide_no_range_from_placement(monkeypa
     assert seen == set(node.store.slots)
 
 
+@pytest.mark.quick
 def test_write_stall_delays_the_first_write_to_an_idle_range(monkeypatch):
     world = idle_world(monkeypatch, range_count=20, batch_size=1)
     store = world.node(1).store

@@ -66,6 +66,7 @@ def idle_entries(world: StoreWorld) -> list[int]:
     return [entry.index for entry in log.entries(log.first_index(), log.last_index() + 1) if entry.data]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ranges", [2, 20])
 @pytest.mark.parametrize("restarts", [False, True])
 def test_idle_ranges_do_not_pin_old_raft_log_segments(ranges: int, restarts: bool) -> None:
@@ -85,6 +86,7 @@ def test_removed_replica_does_not_pin_raft_log_segments() -> None:
     assert grow_and_compact(world, size=0) <= OPTIONS.segment_bytes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("silence_us", [0, HEARTBEAT_MISSED_US + 1], ids=["lagging", "dead"])
 def test_raft_entries_are_kept_for_a_follower_only_within_the_log_size_limit(silence_us: int) -> None:
     world = with_proposals(3, are_committed=True)
@@ -95,6 +97,7 @@ def test_raft_entries_are_kept_for_a_follower_only_within_the_log_size_limit(sil
     assert idle_entries(world) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sends_snapshot", [False, True], ids=["uncommitted", "behind a snapshot"])
 def test_raft_log_compaction_moves_entries_that_are_still_needed_out_of_old_segments(
     sends_snapshot: bool,

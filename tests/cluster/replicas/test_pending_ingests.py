@@ -6,7 +6,6 @@ from itertools import count
 
 import pytest
 
-from tests.support.breadth import only_in_gate
 from tests.support.cluster.lease_world import TABLES_RANGE
 from tests.support.cluster.placement_world import ROWS, PlaceWorld
 from txndb.cluster.housekeeping.garbage import GarbageCollector
@@ -28,6 +27,8 @@ from txndb.sql.ddl.index_data import backfill
 from txndb.sql.ddl.index_data.garbage import count_garbage
 from txndb.storage import mvcc
 from txndb.txn.api import Lock
+
+pytestmark = pytest.mark.slow
 
 INDEX = IndexLocation(9_000, 9_001)
 (SPAN,) = INDEX.spans
@@ -184,9 +185,7 @@ def test_statements_store_the_same_with_and_without_files(monkeypatch):
     assert run() == ([False] * len(STATEMENTS), with_files)
 
 
-@pytest.mark.parametrize(
-    "seed", only_in_gate((1, 2), range(1, 21), reason="The gate draws two of the loads.")
-)
+@pytest.mark.parametrize("seed", range(1, 21))
 def test_any_order_of_ingests_leaves_the_last_value_of_each_version(seed):
     draw = random.Random(seed)
     chunks = chunks_of(MANY)
@@ -208,7 +207,7 @@ def test_any_order_of_ingests_leaves_the_last_value_of_each_version(seed):
 STEPS = range(1, 40)
 
 
-@pytest.mark.parametrize("step", only_in_gate((9, 17, 20), STEPS, reason="The gate crashes at three steps."))
+@pytest.mark.parametrize("step", STEPS)
 def test_power_loss_after_any_step_loses_no_ingest(monkeypatch, step):
     world = PlaceWorld()
     engine = world.node(3).engine.physical
@@ -233,7 +232,7 @@ def test_power_loss_after_any_step_loses_no_ingest(monkeypatch, step):
     assert_everywhere(world, MANY)
 
 
-@pytest.mark.parametrize("step", only_in_gate((17,), STEPS, reason="The gate crashes at one step."))
+@pytest.mark.parametrize("step", STEPS)
 def test_power_loss_loses_no_ingest_in_an_engine_without_files(monkeypatch, step):
     monkeypatch.setattr(CrashEngine, "new_file", lambda engine: None)
     test_power_loss_after_any_step_loses_no_ingest(monkeypatch, step)
@@ -261,6 +260,7 @@ def test_load_that_is_given_up_is_stored_after_a_while_even_across_a_restart(
     assert_everywhere(world, FEW)
 
 
+@pytest.mark.quick
 def test_ingests_that_keep_much_of_the_log_are_stored(monkeypatch, no_garbage_collection):
     monkeypatch.setattr(ingest_writer, "HURRIED_LOG_BYTES", 10_000)
     world = single_node()
@@ -362,6 +362,7 @@ def test_range_deletion_removes_pending_ingests():
     assert_everywhere(world, ())
 
 
+@pytest.mark.quick
 def test_rows_of_a_failed_index_build_are_collected(monkeypatch):
     monkeypatch.setattr(backfill, "PAGE_ROWS", 10)
     world = single_node()
@@ -404,6 +405,7 @@ def test_late_ingest_that_is_pending_during_garbage_collection_brings_back_no_de
     assert world.run(node.snapshot().get([row(1)[0]])) == [None]
 
 
+@pytest.mark.quick
 def test_write_examines_none_of_the_indexes_with_pending_ingests(monkeypatch):
     world = single_node()
     prefixes = [IndexLocation(9_000, 9_001 + number).prefixes[0] for number in range(50)]

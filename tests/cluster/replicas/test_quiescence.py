@@ -9,6 +9,8 @@ from tests.support.cluster.lease_world import TABLES_RANGE, LeaseWorld
 from txndb.raft.core import Raft
 from txndb.sim.run import Request, run_seed
 
+pytestmark = pytest.mark.slow
+
 
 def quiesced_flags(world: LeaseWorld, number: int) -> list[bool]:
     return [slot.replica.raft.quiesced for slot in world.node(number).store.slots.values()]
@@ -95,6 +97,7 @@ def test_z2_restarted_follower_is_covered_again(quiet_world, wakings):
     assert wakings == []
 
 
+@pytest.mark.quick
 def test_ranges_of_a_single_node_quiesce():
     world = LeaseWorld(started=1)
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)", "INSERT INTO t VALUES (1)")
@@ -103,6 +106,7 @@ def test_ranges_of_a_single_node_quiesce():
     assert world.at(1, "INSERT INTO t VALUES (2)", "SELECT count(*) FROM t") == [(2,)]
 
 
+@pytest.mark.quick
 def test_write_succeeds_after_the_leader_of_a_quiesced_range_is_killed() -> None:
     world = idle_world()
     leader = leader_of_range_1(world)
@@ -129,7 +133,6 @@ def test_write_succeeds_after_the_leader_of_a_quiesced_range_is_isolated() -> No
     assert world.at(other, "INSERT INTO t VALUES (2, 2) RETURNING v") == [(2,)]
 
 
-@pytest.mark.breadth(reason="It repeats the gate's simulations with another setting.")
 def test_simulation_passes_when_ranges_quiesce_after_one_tick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("txndb.ranges.replica.QUIESCE_US", 0)
     quiesce, quiesced = Raft.quiesce, []

@@ -18,6 +18,7 @@ def world() -> LeaseWorld:
     return world
 
 
+@pytest.mark.slow
 def test_node_starts_after_being_isolated_for_longer_than_the_gc_ttl(world: LeaseWorld) -> None:
     """A node starts while it is cut off from its peers, and stays cut off for longer than old MVCC versions are kept.
 
@@ -52,6 +53,7 @@ def test_startup_catalog_read_is_retried_after_waiting_longer_than_the_gc_ttl(wo
     world.finish(look)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("answer_only", [False, True], ids=["stream", "answer"])
 def test_follower_catches_up_promptly_after_a_raft_snapshot_or_its_reply_is_lost(
     world: LeaseWorld, monkeypatch: pytest.MonkeyPatch, answer_only: bool

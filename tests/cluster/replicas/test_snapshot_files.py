@@ -6,7 +6,6 @@ from itertools import count
 
 import pytest
 
-from tests.support.breadth import only_in_gate
 from tests.support.cluster.lease_world import TABLES_RANGE
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.options import RaftOptions
@@ -17,6 +16,8 @@ from txndb.ranges import api
 from txndb.sim.machine.engine import CrashEngine
 from txndb.sim.options import SHORT_LOGS
 from txndb.storage.memory import MemoryFile
+
+pytestmark = pytest.mark.slow
 
 TABLES_SPAN = data_span(TABLES, KEY_MAX)
 STEPS = range(1, 18)
@@ -74,9 +75,7 @@ def test_snapshot_is_ingested_as_files():
     assert not world.node(3).memory.bytes_by_kind["network buffers"]
 
 
-@pytest.mark.parametrize(
-    "step", only_in_gate((2, 7, 9), STEPS, reason="The gate crashes at three of the steps.")
-)
+@pytest.mark.parametrize("step", STEPS)
 def test_power_loss_after_any_step_leaves_no_rows_of_the_partial_snapshot(monkeypatch, step):
     world = lagging_world()
     old_versions = list(world.node(3).engine.iterate(*TABLES_SPAN))
@@ -90,15 +89,13 @@ def test_power_loss_after_any_step_leaves_no_rows_of_the_partial_snapshot(monkey
     world.assert_consistent()
 
 
-@pytest.mark.parametrize(
-    "step", only_in_gate((4,), range(1, 11), reason="The gate crashes at one of the steps.")
-)
+@pytest.mark.parametrize("step", range(1, 11))
 def test_power_loss_leaves_no_rows_of_the_partial_snapshot_in_an_engine_without_files(monkeypatch, step):
     monkeypatch.setattr(CrashEngine, "new_file", lambda engine: None)
     test_power_loss_after_any_step_leaves_no_rows_of_the_partial_snapshot(monkeypatch, step)
 
 
-@pytest.mark.parametrize("step", only_in_gate((3, 8), STEPS, reason="The gate gives up at two of the steps."))
+@pytest.mark.parametrize("step", STEPS)
 def test_snapshot_that_is_discarded_after_any_step_writes_nothing_more(monkeypatch, step):
     world = lagging_world()
 
@@ -165,6 +162,7 @@ def test_watcher_that_appears_while_a_file_is_built_sees_all_versions(monkeypatc
     assert watcher.keys >= {key for key, _ in engine.iterate(*TABLES_SPAN)}
 
 
+@pytest.mark.quick
 def test_node_that_has_not_joined_yet_counts_no_files():
     world = PlaceWorld(1, spare=1)
     world.isolate(2)

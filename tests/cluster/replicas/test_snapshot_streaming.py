@@ -10,6 +10,8 @@ from txndb.cluster.options import RaftOptions
 from txndb.encoding.keys import KEY_MAX, KEY_MIN, data_span
 from txndb.sim.options import SHORT_LOGS
 
+pytestmark = pytest.mark.slow
+
 RATE = 5_000
 
 
@@ -75,6 +77,7 @@ def test_raft_snapshot_restarts_after_the_sender_or_receiver_crashes(number):
     world.assert_consistent()
 
 
+@pytest.mark.quick
 def test_partial_raft_snapshot_is_deleted_when_the_replica_change_is_cancelled():
     world = start_adding_replica()
     wait_for_partial_snapshot(world, 4)

@@ -318,6 +318,7 @@ def test_P1_storage_engine_failure_while_applying_entries_stops_the_node(
 # -- catching up -----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_appends_to_a_lagging_follower_respect_the_inflight_byte_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

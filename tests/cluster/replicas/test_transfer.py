@@ -54,6 +54,7 @@ def _transfer(world: LeaseWorld) -> tuple[int, int]:
     return number, target
 
 
+@pytest.mark.slow
 def test_transaction_keeps_its_locks_across_lease_transfers(world: LeaseWorld) -> None:
     user, other = world.connect(1), world.connect(2)
     world.execute(user, "BEGIN", "UPDATE t SET v = v + 1 WHERE k = 1", "SELECT v FROM t WHERE k = 2")

@@ -14,6 +14,8 @@ from txndb.cluster.wire.messages import Descriptors
 from txndb.raft.types import Role
 from txndb.ranges import api
 
+pytestmark = pytest.mark.slow
+
 RANGE_COUNT = 60
 PLACES = 4
 
@@ -176,6 +178,7 @@ def test_inventory_of_a_span_has_only_its_replicas(world):
     assert [[report.descriptor for report in one.held] for one in inventories] == [wanted] * 3
 
 
+@pytest.mark.quick
 def test_round_of_garbage_collection_takes_the_visited_ranges_and_so_reaches_all(world):
     garbage = world.node(1).background_tasks.garbage
     assert len(garbage._take_visited_leaders()) == lease_count(world, 1)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any, cast
 
+import pytest
+
 from tests.support.cluster.store_world import ME, THIRD, StoreWorld
 from txndb.cluster.wire.calls import FRAME_BYTES_GOAL, Calls
 from txndb.cluster.wire.messages import Item, KvResponse, RaftEnvelope, decode_frame
@@ -47,6 +49,7 @@ def test_messages_queued_together_share_one_frame() -> None:
     assert [decode_frame(frame) for frame in frames] == [items]
 
 
+@pytest.mark.slow
 def test_messages_exceeding_the_frame_size_are_split_into_frames_in_order() -> None:
     """An oversized frame would be dropped entirely, including its heartbeats and responses."""
     size = FRAME_BYTES_GOAL // 5
@@ -61,6 +64,7 @@ def values(number: int, count: int, size: int) -> KvResponse:
     return KvResponse(number, api.Values(b"", [bytes(size)] * count, Timestamp(0)))
 
 
+@pytest.mark.slow
 def test_oversized_response_is_replaced_by_an_error() -> None:
     """A response that exceeds the frame size limit cannot be sent.
 

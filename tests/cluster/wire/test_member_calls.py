@@ -26,6 +26,7 @@ def test_question_to_all_includes_the_caller_and_keeps_false_answers():
     assert world.run(calls.ask_each(TIMES_ID, {3: 1, 2: 5})) == {2: 10, 3: 3}
 
 
+@pytest.mark.slow
 def test_member_that_is_known_to_be_unresponsive_causes_no_delay():
     world, calls = answering_world()
     world.hosts[2].incarnation.pause()
@@ -36,6 +37,7 @@ def test_member_that_is_known_to_be_unresponsive_causes_no_delay():
     assert world.loop.time() - began_s < 0.1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("call", "question", "message"),
     [

@@ -2,10 +2,11 @@
 
 import pytest
 
-from tests.support.breadth import only_in_gate
 from txndb.cluster.wire.routes import SLOW_FOR_US
 from txndb.sim.machine.network import Network
 from txndb.testing.world import SimulatedCluster
+
+pytestmark = pytest.mark.slow
 
 CUTS = {"both ways": [(1, 2), (2, 1)], "from 1": [(1, 2)], "from 2": [(2, 1)]}
 
@@ -33,11 +34,8 @@ def seconds(world, session, sql):
     return world.now_s - began
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize("datagram", [False, True], ids=["breaks", "stays up"])
-@pytest.mark.parametrize(
-    "cut", only_in_gate(["both ways", "from 1"], CUTS, reason="The gate cuts one of the directions.")
-)
+@pytest.mark.parametrize("cut", CUTS)
 def test_two_nodes_that_cannot_reach_each_other_serve_through_a_relay_within_two_seconds(cut, datagram):
     with SimulatedCluster() as world:
         sessions = with_table(world, 6)
@@ -101,7 +99,7 @@ def test_a_dead_node_is_not_reached_through_a_relay():
         assert list(node_of(world, 1).live_peers) == [3]
 
 
-@pytest.mark.parametrize("nodes", only_in_gate([3], [3, 5], reason="The gate pauses one of three nodes."))
+@pytest.mark.parametrize("nodes", [3, 5])
 def test_paused_node_delays_a_scan_of_many_idle_ranges_by_only_one_timeout(nodes):
     """Some seeds take up to 2.6 s, as when the paused node leads range 1 and so counts as busy at first."""
     with SimulatedCluster(nodes=nodes, seed=2) as world:
@@ -181,6 +179,7 @@ def test_link_that_is_busy_with_large_responses_is_not_replaced_by_a_relay(monke
         assert not any("is reached through" in line for line in world.story)
 
 
+@pytest.mark.quick
 def test_raft_snapshot_is_sent_through_a_relay_when_the_direct_link_is_cut():
     with SimulatedCluster() as world:
         world._network.block(CUTS["both ways"])

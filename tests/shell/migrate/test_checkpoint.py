@@ -8,7 +8,6 @@ from contextlib import contextmanager
 import psycopg
 import pytest
 
-from tests.support.breadth import only_in_gate
 from tests.support.migrations import LEFTOVERS, migrate, on_newest_postgres, sql
 from tests.support.postgres.server import OLDEST_PEER_VERSION, REFERENCE_VERSION
 from tests.support.waiting import wait_until
@@ -105,17 +104,8 @@ PAIRS = (
     (OLDEST_PEER_VERSION, "to postgres"),
     (REFERENCE_VERSION, "within txndb"),
 )
-REPEAT_REASON = "The gate makes the same check in another direction, and has both kinds of journal."
-both_directions = pytest.mark.parametrize(
-    "direction", only_in_gate(["to txndb"], ["to txndb", "to postgres"], reason=REPEAT_REASON)
-)
-
-
-def every_pair(*, in_gate):
-    """Run a test with each peer and direction, of which the gate has the first `in_gate`."""
-    repeat = pytest.mark.breadth(reason=REPEAT_REASON)
-    repeats = [pytest.param(*pair, marks=repeat) for pair in PAIRS[in_gate:]]
-    return pytest.mark.parametrize(("peer_version", "direction"), [*PAIRS[:in_gate], *repeats])
+both_directions = pytest.mark.parametrize("direction", ["to txndb", "to postgres"])
+every_pair = pytest.mark.parametrize(("peer_version", "direction"), PAIRS)
 
 
 @pytest.fixture
@@ -143,7 +133,7 @@ def start_and_compare(source, target, *options):
     return migrate(source, target, "--compare", *options)
 
 
-@every_pair(in_gate=2)
+@every_pair
 def test_every_kind_of_change_after_a_comparison_refuses_the_cutover(pair):
     source, target = pair
     cases = LOOKED_UP | READ_IN_FULL
@@ -196,7 +186,7 @@ def busy_writer(url):
         writer.result()
 
 
-@every_pair(in_gate=1)
+@every_pair
 def test_comparison_beside_a_writer_finds_only_real_differences_and_the_cutover_reads_only_changes(
     pair, monkeypatch
 ):

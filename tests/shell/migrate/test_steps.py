@@ -162,7 +162,6 @@ def test_primary_key_with_a_generated_column_is_not_used_as_the_replica_identity
     assert sql(source, LEFTOVERS) == []
 
 
-@pytest.mark.breadth(reason="The gate runs the commands of the migration guide.")
 def test_each_migration_step_can_be_repeated_after_an_interruption(databases, monkeypatch):
     source, target = databases
     sql(source, TABLES)

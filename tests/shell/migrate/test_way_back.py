@@ -12,7 +12,6 @@ pytestmark = pytest.mark.process
 ERRORS = "SELECT 1 FROM pg_stat_subscription_stats WHERE apply_error_count > 0"
 
 
-@pytest.mark.breadth(reason="The gate runs the commands of the migration guide.")
 @pytest.mark.parametrize("compatibility", ["none", "postgres18"])
 def test_way_back_delivers_writes_under_forced_row_security_and_truncations(databases, compatibility):
     source, target = databases

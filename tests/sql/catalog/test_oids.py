@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.support.sql.aging import advance_ids
 from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.sql.catalog.id_allocator import IdAllocator
@@ -40,6 +42,7 @@ async def oid_of_relation(session, name):
     return (await rows(session, f"SELECT '{name}'::regclass::oid"))[0][0]
 
 
+@pytest.mark.slow
 def test_objects_and_their_parts_keep_their_oids_through_every_rewrite():
     async def scenario():
         database = Database()
@@ -98,6 +101,7 @@ def test_constants_follow_a_rename_and_fall_back_on_the_name_of_a_dropped_object
     run_async(scenario())
 
 
+@pytest.mark.slow
 def test_copies_of_a_database_in_later_epochs_share_no_oid_and_no_storage():
     async def scenario():
         database = Database()

@@ -99,6 +99,7 @@ def test_rebase_applies_uncommitted_ddl_to_a_newer_catalog() -> None:
     assert before.rebased(before, after) is after
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sql", "used", "unused"),
     [
@@ -177,6 +178,7 @@ def test_reattaching_a_partition_with_a_new_bound_puts_its_parent_in_the_catalog
     run_async(run())
 
 
+@pytest.mark.slow
 def test_new_role_can_be_used_by_the_session_that_switched_to_it_while_creating_it():
     with txndb.connect(":memory:", autocommit=True) as conn:
         conn.execute("CREATE TABLE t (k int); GRANT SELECT ON t TO PUBLIC")

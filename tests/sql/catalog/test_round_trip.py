@@ -58,10 +58,12 @@ async def compare(statements):
     return compared
 
 
+@pytest.mark.slow
 def test_edge_case_queries_round_trip_through_view_definitions():
     assert run_async(compare(EDGE_CASES.strip().split("\n"))) == EDGE_CASES.count("\nSELECT")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["recursion", "groupingsets", "windows"])
 def test_corpus_queries_round_trip_through_view_definitions(name):
     sections = wire.read(CORPUS / f"{name}.txt")

@@ -14,6 +14,7 @@ SETUP = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "change",
     [

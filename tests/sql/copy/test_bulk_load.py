@@ -9,7 +9,7 @@ import pytest
 
 from txndb.tools.localcluster import LocalCluster
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 ROWS = 6000
 LINES = "".join(f"{n}\t{-n}\n" for n in range(ROWS))
 CREATE_TABLE = "CREATE TABLE t (k int PRIMARY KEY, v int UNIQUE CHECK (v <= 0))"

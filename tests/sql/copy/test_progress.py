@@ -6,7 +6,7 @@ import pytest
 from tests.support.waiting import wait_until
 from txndb.tools.localcluster import LocalCluster
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 PROGRESS = """SELECT pid, relid::regclass::text, command, type, bytes_processed, tuples_processed, tuples_excluded
     FROM pg_stat_progress_copy"""
 

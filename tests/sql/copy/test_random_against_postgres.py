@@ -9,6 +9,8 @@ from __future__ import annotations
 import re
 from random import Random
 
+import pytest
+
 from tests.support.postgres.records import Records
 from tests.support.sql.copy import Ours, Outcome, recorded_copy_in, recorded_copy_out
 from tests.support.sql.harness import run_async
@@ -104,6 +106,7 @@ def without_line(outcome: Outcome | bytes | tuple[str, ...]) -> Outcome | bytes 
     return outcome
 
 
+@pytest.mark.slow
 def test_copy_from_matches_postgres_on_random_input(postgres_records: Records) -> None:
     random = Random(5)
     cases = []

@@ -11,6 +11,8 @@ import pytest
 from tests.support.sql.copy import Ours, Outcome
 from tests.support.sql.harness import Database, run_async
 
+pytestmark = pytest.mark.slow
+
 NOT_ALONE = "end-of-copy marker is not alone on its line"
 TRAILER_HINT = r'Remove the line "\." or all that follows it. Write "\\." for such a value.'
 CASES: list[tuple[str, str, bytes, Outcome]] = [
@@ -495,6 +497,7 @@ def test_copy_from_gives_the_expected_rows_or_error() -> None:
     assert run_async(run()) == []
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("options", ["(FORMAT csv)", "(FORMAT text)"])
 def test_copy_from_accepts_carriage_returns_as_line_endings(options: str) -> None:
     async def run() -> Outcome:

@@ -6,6 +6,8 @@ import txndb
 from tests.support.sql.copy import Ours
 from tests.support.sql.harness import run_async
 
+pytestmark = pytest.mark.slow
+
 CSV = "(FORMAT csv)"
 HEADER = "(FORMAT csv, HEADER)"
 MATCH = "(FORMAT csv, HEADER match)"
@@ -72,6 +74,7 @@ def test_error_names_the_cause_and_the_line(table, options, text, cause, line):
     assert context.split("line ")[1].replace(":", ",").split(",")[0] == str(line)
 
 
+@pytest.mark.quick
 def test_lines_are_counted_across_batches():
     text = "".join(f"{number},x,y\n\n" for number in range(2500)) + "2500,bad,y\n"
 

@@ -65,7 +65,6 @@ def test_statistics_are_dumped_and_restored_in_both_directions(node_url, theirs)
     assert sql(there, STATISTICS) == sql(here, STATISTICS) == expected
 
 
-@pytest.mark.breadth(reason="The gate makes a round trip with a dump of the main kinds of objects.")
 def test_pg_dumpall_keeps_memberships_and_the_locales_of_databases(ours, theirs, tmp_path):
     def newer_statements(url):
         dump = CLIENT.run("pg_dumpall", url, "--exclude-database=[^l]*|lo*").decode()

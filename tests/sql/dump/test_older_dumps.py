@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb.migrate.schema import split_dump
 from txndb.sql.ddl.acl import memberships
@@ -10,6 +12,7 @@ DUMP = Path(__file__).with_name("release_0_22.sql").read_text("utf-8")
 GRANTOR = "SELECT grantor::regrole::text FROM pg_auth_members WHERE roleid = 'team'::regrole"
 
 
+@pytest.mark.slow
 def test_dump_of_release_0_22_restores_whole():
     async def scenario():
         database = Database()

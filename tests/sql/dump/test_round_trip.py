@@ -11,10 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.breadth import only_in_gate
 from tests.support.postgres.server import REFERENCE_VERSION
 from tests.support.sql.dumps import SCRIPT, SCRIPTS, Client, definitions, restored, rows, run
 from txndb.tools.localcluster import LocalCluster
+
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -26,9 +27,7 @@ def txndb_url(tmp_path: Path) -> Iterator[str]:
 @pytest.mark.process
 @pytest.mark.parametrize(
     "rounds",
-    only_in_gate(
-        [1], [1, 2], reason="The gate makes one round, and restores the custom format with --clean."
-    ),
+    [1, 2],
 )
 def test_dump_round_trips_between_txndb_and_postgres(postgres_url: str, txndb_url: str, rounds: int) -> None:
     first = restored(txndb_url, "first", SCRIPTS[REFERENCE_VERSION])
@@ -61,7 +60,6 @@ def test_dump_round_trips_between_txndb_and_postgres(postgres_url: str, txndb_ur
     )
 
 
-@pytest.mark.breadth(reason="The gate makes a round trip with a dump of the main kinds of objects.")
 @pytest.mark.process
 def test_pg_dump_and_pg_restore_work_with_parallel_jobs(txndb_url: str, tmp_path: Path) -> None:
     script = b"""CREATE TABLE p (id serial PRIMARY KEY); CREATE TABLE c (p int REFERENCES p); CREATE INDEX ON c (p);
@@ -127,7 +125,6 @@ def test_dumps_keep_reference_tables(txndb_url: str) -> None:
     assert run("psql", second, "-XAtc", places).split() == [b"products|txndb_reference", b"sales|"]
 
 
-@pytest.mark.breadth(reason="The gate makes a round trip with a dump of the main kinds of objects.")
 @pytest.mark.process
 def test_large_objects_round_trip_and_a_template_copy_dumps_alike(postgres_url: str, txndb_url: str) -> None:
     script = b"""SELECT lo_from_bytea(7, repeat('ab', 20000)::bytea), lo_create(8); COMMENT ON LARGE OBJECT 7 IS 'note';
@@ -147,7 +144,6 @@ def test_large_objects_round_trip_and_a_template_copy_dumps_alike(postgres_url: 
     assert (definitions(copy), rows(copy)) == model
 
 
-@pytest.mark.breadth(reason="The gate makes a round trip with a dump of the main kinds of objects.")
 @pytest.mark.process
 def test_what_is_restored_from_the_history_has_the_same_dump(txndb_url: str) -> None:
     url = restored(txndb_url, "lost", SCRIPTS[REFERENCE_VERSION])
@@ -183,12 +179,8 @@ def test_xml_and_crosstab_round_trip(postgres_url: str, txndb_url: str) -> None:
 
 
 @pytest.mark.process
-@pytest.mark.parametrize(
-    "version", only_in_gate([15], [15, 16, 17], reason="The gate loads the oldest dump.")
-)
-@pytest.mark.parametrize(
-    "form", only_in_gate(["plain"], ["plain", "custom"], reason="The gate loads the same dump as a script.")
-)
+@pytest.mark.parametrize("version", [15, 16, 17])
+@pytest.mark.parametrize("form", ["plain", "custom"])
 def test_dump_of_an_older_postgres_restores(start_model, txndb_url: str, version: int, form: str) -> None:
     client = Client(version)
     source = client.restored(start_model(version), f"dump_older_{form}", b"")

@@ -12,6 +12,8 @@ from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc
 from txndb.sql.executor.table import TableCodec
 
+pytestmark = pytest.mark.slow
+
 TRANSACTION_BYTES = 1_000_000
 
 
@@ -58,6 +60,7 @@ def _random_rows(random: Random, count: int) -> list[tuple[object, ...]]:
     return [(at, random.choice(ints), random.choice(texts), random.choice(ints)) for at in range(count)]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("seed", range(8))
 def test_batch_encoding_of_index_entries_matches_row_by_row_encoding(seed: int) -> None:
     random = Random(seed)

@@ -11,6 +11,8 @@ from txndb.sql.executor.table import table_codec
 from txndb.sql.session.planning.conflicts import describe_conflict
 from txndb.sql.types import icu
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("locale", ["LOCALE 'en_US.UTF-8'", "LOCALE_PROVIDER icu ICU_LOCALE 'en'"])
 def test_text_comparisons_use_the_default_collation_of_the_database(locale):
@@ -91,6 +93,7 @@ def test_database_owner_can_reindex_all_tables_after_an_icu_upgrade(monkeypatch)
     run_async(run())
 
 
+@pytest.mark.quick
 def test_using_an_icu_collation_without_the_icu_library_reports_the_missing_library(monkeypatch):
     async def run():
         session = await Database().session()
@@ -104,6 +107,7 @@ def test_using_an_icu_collation_without_the_icu_library_reports_the_missing_libr
     run_async(run())
 
 
+@pytest.mark.quick
 def test_serialization_failure_on_a_collated_key_reports_the_table_name():
     async def run():
         session = await Database().session()

@@ -6,6 +6,8 @@ from tests.support.cluster.lease_world import LeaseWorld
 from txndb.exceptions import TxndbError
 from txndb.sql.job_types import concurrent_index
 
+pytestmark = pytest.mark.slow
+
 VALID = "SELECT indisvalid FROM pg_index WHERE indexrelid = 'i'::regclass"
 
 
@@ -72,6 +74,7 @@ def test_another_node_resumes_an_interrupted_index_build_from_its_checkpoint(wor
     assert world.at(3, "SELECT count(*) FROM t WHERE v > 0") == [(299,)]
 
 
+@pytest.mark.quick
 def test_unique_index_left_invalid_by_duplicate_rows_becomes_valid_after_delete_and_reindex(world):
     world.at(1, "UPDATE t SET v = 5 WHERE k = 30")
     with pytest.raises(TxndbError, match="could not create unique index"):

@@ -63,6 +63,7 @@ def draw_steps(rng, depth, loops=(), blocks=()):
     return "\n".join(rng.choice(kinds)() for _ in range(rng.randint(1, 3)))
 
 
+@pytest.mark.slow
 def test_random_bodies_do_the_same_in_one_function_and_in_many_without_remembered_code(conn, monkeypatch):
     rng = Random(1)
     for _ in range(25):
@@ -78,6 +79,7 @@ def test_random_bodies_do_the_same_in_one_function_and_in_many_without_remembere
             assert result_of(conn, "NULL; " + body, declared) == expected, body
 
 
+@pytest.mark.slow
 def test_bodies_beyond_the_limits_of_python_source(conn):
     nested = "FOR i IN 1..1 LOOP IF n >= 0 THEN " * 30 + "n := n + 1;" + " END IF; END LOOP;" * 30
     branches = "IF n < 0 THEN " + "ELSIF n < 0 THEN " * 250 + "ELSE n := n + 1; END IF;"

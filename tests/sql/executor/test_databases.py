@@ -19,6 +19,7 @@ async def _objects(db: Database) -> list[int]:
     return list((await db.catalog()).descriptors)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("buffered_rows", [2, backfill.BUFFERED_ROWS_MAX])
 def test_concurrent_copies_of_a_template_in_use_are_independent(
     buffered_rows: int, monkeypatch: pytest.MonkeyPatch
@@ -96,6 +97,7 @@ def test_only_the_owner_copies_a_database_that_is_no_template() -> None:
     run_async(run())
 
 
+@pytest.mark.slow
 def test_template1_is_the_default_and_is_listed_before_and_after_its_first_use() -> None:
     async def run() -> None:
         db = Database()
@@ -115,6 +117,7 @@ def test_template1_is_the_default_and_is_listed_before_and_after_its_first_use()
     run_async(run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["template0", "template1"])
 def test_role_that_takes_the_name_of_a_built_in_template_puts_nothing_into_other_databases(name: str) -> None:
     async def run() -> None:
@@ -136,6 +139,7 @@ def test_role_that_takes_the_name_of_a_built_in_template_puts_nothing_into_other
     run_async(run())
 
 
+@pytest.mark.slow
 def test_empty_template_passes_on_its_locale_and_privileges() -> None:
     async def run() -> None:
         db = Database()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.support.sql.harness import Database, rows, run_async
 from txndb.exceptions import RetryError
 from txndb.sql.ddl.dispatch import CASCADES_LISTED_MAX
@@ -30,6 +32,7 @@ def test_cascade_lists_several_objects_in_the_detail():
     assert notice.detail == "drop cascades to view v0\ndrop cascades to view v1"
 
 
+@pytest.mark.slow
 def test_cascade_counts_the_objects_that_it_does_not_list():
     notice = run_async(cascade_notice(CASCADES_LISTED_MAX + 2))
     assert notice.detail.splitlines()[CASCADES_LISTED_MAX:] == ["and 2 other objects"]

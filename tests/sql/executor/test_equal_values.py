@@ -18,6 +18,7 @@ async def _session() -> Session:
     return session
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sql", "wanted"),
     [

@@ -17,6 +17,7 @@ async def session_with(constraint):
     return session
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", ["READ COMMITTED", "SERIALIZABLE"])
 @pytest.mark.parametrize("constraint", [PER_ROOM, "PRIMARY KEY (room, days WITHOUT OVERLAPS)"])
 def test_booking_reads_only_a_few_of_the_rooms_entries(constraint, level, monkeypatch):
@@ -90,6 +91,7 @@ async def transcript(constraint):
     return steps, await rows(session, "SELECT room, days::text FROM stay ORDER BY 1, 2")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("constraint", [PER_ROOM, "EXCLUDE USING gist (days WITH &&) INITIALLY DEFERRED"])
 def test_neighbors_give_the_results_of_the_whole_group(constraint, monkeypatch):
     by_neighbors = run_async(transcript(constraint))

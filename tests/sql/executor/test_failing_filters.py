@@ -9,6 +9,8 @@ from tests.support.cluster.lease_world import leased
 from txndb.exceptions import TxndbError
 from txndb.sql.executor import codegen
 
+pytestmark = pytest.mark.slow
+
 
 def is_locked(world, statement):
     with pytest.raises(TxndbError) as raised:
@@ -37,6 +39,7 @@ def test_filter_does_not_fail_on_a_value_that_the_transaction_has_overwritten(le
     assert world.execute(one, f"DELETE {rest} RETURNING k") == [(1,), (2,)]
 
 
+@pytest.mark.quick
 def test_rows_of_an_open_cursor_stay_locked_after_rollback_to_savepoint():
     world = leased()
     world.at(1, "INSERT INTO t VALUES (2, 20)")

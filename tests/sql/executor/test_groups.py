@@ -9,7 +9,6 @@ from uuid import UUID
 
 import pytest
 
-from tests.support.breadth import only_in_gate
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.encoding.keys import (
     decode_group_prefix,
@@ -20,6 +19,8 @@ from txndb.encoding.keys import (
     prefix_end,
 )
 from txndb.encoding.locations import IndexLocation
+
+pytestmark = pytest.mark.slow
 
 SCHEMA = """
     CREATE TABLESPACE g WITH (bucket_count = 5);
@@ -110,11 +111,13 @@ async def keys_in_group(database, group_id):
     return [key async for page in database.kv.snapshot().scan(prefix, prefix_end(prefix)) for key, _ in page]
 
 
+@pytest.mark.quick
 def test_group_keys_have_the_same_buckets_in_every_release():
     assert [group_bucket(n, 32) for n in range(-1, 11)] == [12, 0, 19, 7, 27, 15, 2, 22, 10, 30, 17, 5]
     assert [group_bucket(key, 256) for key in ("", "txndb", UUID(int=1).bytes)] == [238, 61, 215]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("bucket", [0, 1, 255])
 def test_a_key_in_a_group_names_its_table_and_its_span(bucket):
     index = IndexLocation(20_000, 20_001, 17_000, 256)
@@ -128,9 +131,7 @@ def test_a_key_in_a_group_names_its_table_and_its_span(bucket):
 
 @pytest.mark.parametrize(
     "key",
-    only_in_gate(
-        KEYS.keys() - {"int", "uuid"}, KEYS, reason="The gate runs the same statements with a collated key."
-    ),
+    KEYS,
 )
 def test_colocated_tables_give_the_same_results_as_plain_ones(key):
     function = f"CREATE FUNCTION k(i int) RETURNS {key.split()[0]} IMMUTABLE RETURN {KEYS[key]};"
@@ -272,6 +273,7 @@ def test_new_partitions_follow_their_table_and_are_referenced_through_it():
     run_async(check())
 
 
+@pytest.mark.quick
 def test_a_tablespace_has_an_owner_and_privileges():
     async def check():
         database = Database()

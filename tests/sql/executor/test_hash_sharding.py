@@ -9,11 +9,12 @@ from collections import Counter
 
 import pytest
 
-from tests.support.breadth import only_in_gate
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.encoding.keys import bucket_of, encode_int, encode_str
 from txndb.sql.executor.operators import bucket_merge
 from txndb.sql.executor.operators.scan import SpanScan
+
+pytestmark = pytest.mark.slow
 
 SCHEMA = """
     CREATE TABLE t (id int PRIMARY KEY {0}, a int, n numeric, c char(4), j jsonb, UNIQUE (n, id) {0});
@@ -70,11 +71,13 @@ async def session_after(script: str):
     return session
 
 
+@pytest.mark.quick
 def test_keys_hash_to_the_same_buckets_in_every_release():
     assert [bucket_of(encode_int(n), 8) for n in range(12)] == [5, 3, 1, 2, 2, 2, 0, 6, 3, 6, 2, 1]
     assert [bucket_of(encode_str(text), 256) for text in ("", "txndb")] == [238, 61]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("step", [1, 8, 256, 65_536, 1_000_000, 86_400_000_000])
 def test_evenly_spaced_values_spread_evenly_across_buckets(step):
     counts = Counter(bucket_of(encode_int(n * step), 8) for n in range(2000))
@@ -83,11 +86,7 @@ def test_evenly_spaced_values_spread_evenly_across_buckets(step):
 
 @pytest.mark.parametrize(
     "clause",
-    only_in_gate(
-        ["WITH (bucket_count = 3)"],
-        ["USING HASH", "WITH (bucket_count = 3)"],
-        reason="The gate makes the same check with another number of buckets.",
-    ),
+    ["USING HASH", "WITH (bucket_count = 3)"],
 )
 def test_sharded_indexes_give_the_same_results_as_plain_indexes(clause, monkeypatch):
 

@@ -5,6 +5,8 @@ import pytest
 import txndb
 from txndb.sql.binder.scalar import function_bodies
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = """
     CREATE TABLE t (k int PRIMARY KEY, v int, s varchar(5));
     INSERT INTO t SELECT g, nullif(g % 5, 0), 's' || g % 3 FROM generate_series(1, 20) g;
@@ -204,6 +206,7 @@ def test_stable_function_that_is_really_volatile_runs_for_each_row(conn, body):
     assert len(set(conn.execute("SELECT new_id()::text FROM t"))) == 20
 
 
+@pytest.mark.quick
 def test_argument_that_calls_a_routine_is_computed_once(conn):
     conn.execute(
         "CREATE FUNCTION costly(k int) RETURNS int LANGUAGE plpgsql STABLE "

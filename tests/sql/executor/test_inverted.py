@@ -45,6 +45,7 @@ CHANGES = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["", "CONCURRENTLY"])
 def test_gin_index_matches_a_full_scan_after_random_writes(how):
     async def run():
@@ -86,6 +87,7 @@ def test_stored_format_of_gin_index_keys_does_not_change():
     ]
 
 
+@pytest.mark.slow
 def test_gist_index_on_range_types_and_scalars_matches_a_full_scan():
     bounds = ("'-Infinity'", "-1e30", "-70", "0", "0.25", "1", "8", "9", "4000", "1e400", "'NaN'")
 
@@ -134,6 +136,7 @@ async def uses_index(session, condition):
     return "Bitmap Index Scan" in str(await rows(session, f"EXPLAIN SELECT k FROM t WHERE {condition}"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["gin", "gist"])
 def test_search_by_similarity_matches_a_full_scan(method, monkeypatch):
     monkeypatch.setattr(similarity_search, "PAGE_ENTRIES", 6)

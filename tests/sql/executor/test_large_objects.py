@@ -96,6 +96,7 @@ def test_files_are_refused_and_so_is_a_partition_key_of_regclass() -> None:
     run_async(run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "oid", "may_read"),
     [

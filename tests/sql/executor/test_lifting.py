@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.support.sql.harness import Database, error_of, new_session, rows, run_async
 from txndb.sql.parse import normalize
 from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION
 from txndb.sql.session.shared.services import SHAPES_TEXT_MAX
+
+pytestmark = pytest.mark.slow
 
 UNRESERVED = sorted(word.lower() for word in KEYWORDS - RESERVED - TYPE_OR_FUNCTION - {"SYSTEM_USER"})
 """SYSTEM_USER is a function, as in PostgreSQL 16."""
@@ -58,6 +62,7 @@ def test_statements_of_one_shape_share_its_entry_and_the_entries_are_bounded():
     run_async(check())
 
 
+@pytest.mark.quick
 def test_error_quotes_the_statement_as_it_was_written():
     async def check():
         session = await new_session()

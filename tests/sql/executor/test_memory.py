@@ -55,6 +55,7 @@ async def _answers(budget: MemoryBudget) -> list[list[object]]:
     return answers  # type: ignore[return-value]
 
 
+@pytest.mark.slow
 def test_results_do_not_depend_on_the_memory_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     opened: list[MemoryScratch] = []
 

@@ -47,6 +47,7 @@ def test_an_operator_that_declares_never_null_returns_no_null(name: str) -> None
         assert computed, row.args
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("expression", "parameter"),
     [

@@ -18,6 +18,7 @@ def row(connection, query):
     return connection.execute(query).fetchone()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("signature", "call"),
     [
@@ -91,6 +92,7 @@ NEWER_QUERIES = (
 )
 
 
+@pytest.mark.slow
 def test_definitions_can_use_newer_expressions():
     async def run():
         session = await Database().session()
@@ -103,6 +105,7 @@ def test_definitions_can_use_newer_expressions():
     run_async(run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "query",
     [

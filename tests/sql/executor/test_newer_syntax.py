@@ -30,6 +30,7 @@ def test_membership_options_are_applied(connection):
     assert sorted(rows(connection, members)) == [("app", False), ("auditor", True)]
 
 
+@pytest.mark.slow
 def test_maintain_is_granted_and_revoked(connection):
     connection.execute("GRANT SELECT, MAINTAIN ON parent TO app")
     assert rows(connection, "SELECT has_table_privilege('app', 'parent', 'MAINTAIN')") == [(True,)]
@@ -54,6 +55,7 @@ def test_columns_can_have_storage_compression_and_a_not_null_table_constraint(co
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["VIRTUAL", ""])
 def test_generated_column_is_virtual_without_stored(connection, kind):
     connection.execute(f"ALTER TABLE parent ADD virtual int GENERATED ALWAYS AS (2 * k) {kind} NOT NULL")
@@ -63,6 +65,7 @@ def test_generated_column_is_virtual_without_stored(connection, kind):
     assert rows(connection, "UPDATE parent SET k = k + 1 RETURNING virtual") == [(4,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("statement", "sqlstate"),
     [

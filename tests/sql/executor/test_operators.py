@@ -139,7 +139,7 @@ def _matches(conditions, rights=TABLE):
     ]
 
 
-@pytest.mark.each_value_in_gate
+@pytest.mark.slow
 @pytest.mark.parametrize("conditions", [(), (_less(OTHER, C),)], ids=["keys", "conditions"])
 @pytest.mark.parametrize("kind", [*KINDS, "RIGHT", "FULL", "RIGHT SEMI", "RIGHT ANTI"])
 def test_hash_join_batched_join_and_merge_join_match_a_naive_join(run, kind, conditions):
@@ -171,6 +171,7 @@ def test_nested_loop_join_matches_a_naive_join(run, kind):
     assert run(node) == _naive(kind, LEFT[:9], matches)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_lookup_join_matches_a_naive_join(run, kind):
     rng = random.Random(kind)

@@ -36,6 +36,7 @@ async def images_of(db):
     return codec, [decode_transient(value) async for page in pages for _, value in page]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("transaction", "expected"),
     [
@@ -83,6 +84,7 @@ def test_x11_only_rows_inserted_and_deleted_in_one_transaction_are_saved_separat
     run_async(run())
 
 
+@pytest.mark.slow
 def test_x11_rows_inserted_and_deleted_in_one_transaction_are_saved_for_replication_after_a_spill(
     monkeypatch,
 ):

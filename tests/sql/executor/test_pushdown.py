@@ -60,6 +60,7 @@ async def _rows(session: Session, sql: str) -> list[str]:
     return sorted(map(repr, (await session.execute(sql)).rows))
 
 
+@pytest.mark.slow
 def test_results_are_the_same_with_and_without_pushdown(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
         session = await _session()
@@ -70,6 +71,7 @@ def test_results_are_the_same_with_and_without_pushdown(monkeypatch: pytest.Monk
     run_async(run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sql", QUERIES[:4])
 def test_aggregates_see_the_uncommitted_writes_of_their_transaction(sql: str) -> None:
     async def run() -> None:

@@ -7,6 +7,8 @@ import pytest
 from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.exceptions import FeatureNotSupportedError
 
+pytestmark = pytest.mark.slow
+
 
 def test_cast_of_an_array_keeps_domains_and_vectors_as_its_elements() -> None:
     async def run() -> None:
@@ -21,6 +23,7 @@ def test_cast_of_an_array_keeps_domains_and_vectors_as_its_elements() -> None:
     run_async(run())
 
 
+@pytest.mark.quick
 def test_signed_tid_stays_invalid_where_an_older_index_may_hold_the_result():
     async def scenario():
         session = await Database().session()
@@ -103,6 +106,7 @@ def test_copy_does_not_skip_a_large_xid8(ddl, field):
     run_async(scenario())
 
 
+@pytest.mark.quick
 def test_recursive_query_may_begin_with_an_xid8_and_continue_with_a_function_result():
     query = """WITH RECURSIVE r (id) AS (SELECT '0'::xid8 UNION SELECT pg_current_xact_id() FROM r)
         SELECT count(*) FROM r"""
@@ -113,6 +117,7 @@ def test_recursive_query_may_begin_with_an_xid8_and_continue_with_a_function_res
     assert run_async(scenario()) == [(2,)]
 
 
+@pytest.mark.quick
 def test_retyping_a_referenced_column_does_not_lose_a_deferred_check():
     async def scenario():
         session = await Database().session()

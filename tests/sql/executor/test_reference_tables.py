@@ -110,16 +110,13 @@ async def history(place, isolation):
     return outcomes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("isolation", "index_bytes_max"),
     [
         ("read committed", 1 << 20),
         ("serializable", 30_000),
-        pytest.param(
-            "serializable",
-            1 << 20,
-            marks=pytest.mark.breadth(reason="The gate has this level and this size."),
-        ),
+        ("serializable", 1 << 20),
     ],
 )
 def test_the_tablespace_changes_no_result(isolation, index_bytes_max, monkeypatch):
@@ -130,6 +127,7 @@ def test_the_tablespace_changes_no_result(isolation, index_bytes_max, monkeypatc
     assert run_async(history(REFERENCE, isolation)) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "write",
     [
@@ -175,6 +173,7 @@ def test_every_kind_of_write_reaches_a_reader_that_has_cached_the_table(write):
     run_async(check())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("before", ["SELECT", "TRUNCATE prices"])
 def test_copy_and_its_bulk_load_reach_readers(before):
     async def check():
@@ -193,6 +192,7 @@ def test_copy_and_its_bulk_load_reach_readers(before):
     run_async(check())
 
 
+@pytest.mark.slow
 def test_concurrent_statements_by_key_are_not_batched_and_lose_no_update():
     async def check():
         database = Database()
@@ -241,6 +241,7 @@ def test_a_table_that_returns_is_not_read_from_its_earlier_copy():
     run_async(check())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("begin", BEGINS)
 def test_an_uncommitted_write_neither_shows_nor_blocks_a_reader(begin):
     async def check():
@@ -270,6 +271,7 @@ def test_locking_clauses_and_lock_table_still_lock():
     run_async(check())
 
 
+@pytest.mark.slow
 def test_the_cache_keeps_to_its_size_and_evicts_only_idle_tables():
     async def check():
         database = Database()

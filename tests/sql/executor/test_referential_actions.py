@@ -9,10 +9,11 @@ import pytest
 
 from tests.fuzz.differential.graphs import Graph, GraphChanges
 from tests.fuzz.differential.tree import POSTGRES
-from tests.support.breadth import first_seeds_in_gate
 from tests.support.sql.harness import Database, error_of, new_session, outcome, rows, run_async
 from txndb.sql.executor.constraints import child_search, constraint_queue
 from txndb.sql.executor.constraints.lookahead import NO_LOOKAHEAD
+
+pytestmark = pytest.mark.slow
 
 PARENTS = 300
 
@@ -38,7 +39,7 @@ async def outcomes_in_graph(seed, *, memory_bytes=None):
     return outcomes
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(6)))
+@pytest.mark.parametrize("seed", range(6))
 def test_sets_and_caches_give_the_results_of_running_each_row_alone(seed, monkeypatch):
     usual = run_async(outcomes_in_graph(seed))
     short_of_memory = run_async(outcomes_in_graph(seed, memory_bytes=2000))
@@ -108,6 +109,7 @@ def test_deletes_whose_order_matters_scan_an_unindexed_child_once_for_each_forei
     assert scanned_key_counts == [PARENTS, PARENTS]
 
 
+@pytest.mark.quick
 def test_violation_by_the_last_of_many_parents_is_found_with_few_scans(scanned_key_counts):
     async def scenario():
         session = await family("", "")

@@ -85,6 +85,7 @@ async def _value(session: Session, sql: str) -> str | None:
     return value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("sql", "value", "drawn"), [p[1:] for p in PLACES], ids=[p[0] for p in PLACES])
 def test_sequence_cache_is_refilled_for_nextval_in_every_sql_clause(
     sql: str, value: int | str, drawn: int | None
@@ -102,6 +103,7 @@ def test_sequence_cache_is_refilled_for_nextval_in_every_sql_clause(
     run_async(run())
 
 
+@pytest.mark.slow
 def test_sequence_cache_is_refilled_in_check_constraints_and_defaults() -> None:
     async def run() -> None:
         session = await _session()

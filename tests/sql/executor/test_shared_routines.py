@@ -5,13 +5,14 @@ from random import Random
 import pytest
 
 import txndb
-from tests.support.breadth import first_seeds_in_gate
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.fuzz.budget import seeds
 from tests.support.sql import routine_scripts as scripts
 from tests.support.sql.harness import Database, run_async
 from txndb.exceptions import TxndbError
 from txndb.ranges import api
+
+pytestmark = pytest.mark.slow
 
 LEVELS = ("SERIALIZABLE", "READ COMMITTED", "REPEATABLE READ")
 
@@ -43,7 +44,7 @@ async def transcript(script, sharing):
     return lines
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, seeds(2)))
+@pytest.mark.parametrize("seed", seeds(2))
 def test_random_routines_have_the_same_rows_errors_and_notices_with_and_without_sharing(seed):
     script = draw_script(Random(seed))
     shared, plain = (run_async(transcript(script, sharing)) for sharing in ("on", "off"))
@@ -165,6 +166,7 @@ def test_call_that_depends_on_the_result_of_another_does_not_wait_for_rows_that_
     assert len(world.execute(session, f"SELECT {expression} FROM generate_series(1, 9) g")) == 9
 
 
+@pytest.mark.quick
 def test_returning_is_evaluated_for_each_row_with_a_trigger_before_the_next_row():
     with txndb.connect(":memory:", autocommit=True) as connection:
         connection.execute("""
@@ -178,6 +180,7 @@ def test_returning_is_evaluated_for_each_row_with_a_trigger_before_the_next_row(
             connection.execute("UPDATE t SET n = 0 RETURNING 1 / n")
 
 
+@pytest.mark.quick
 def test_copy_names_the_line_of_a_duplicate_among_rows_with_triggers():
     with txndb.connect(":memory:", autocommit=True) as connection:
         for sql in SCHEMA[:6]:
@@ -190,6 +193,7 @@ def test_copy_names_the_line_of_a_duplicate_among_rows_with_triggers():
         assert "line 3" in error.value.diag.context
 
 
+@pytest.mark.quick
 def test_error_of_a_write_ends_a_loop_that_would_otherwise_compute_forever():
     async def run():
         session = await Database().session()

@@ -11,6 +11,8 @@ from txndb.exceptions import SqlError
 from txndb.sql.executor import runs
 from txndb.sql.executor.operators import apply, probes
 
+pytestmark = pytest.mark.slow
+
 
 async def outcome(session, sql):
     try:
@@ -85,6 +87,7 @@ def test_write_skew_through_shared_runs_is_prevented():
     assert world.at(1, "SELECT count(*) FROM b WHERE parent BETWEEN 60 AND 70") == [(11,)]
 
 
+@pytest.mark.quick
 def test_filter_in_a_projection_sees_more_rows_than_its_consumer_needs():
     async def run():
         session = await Database().session()

@@ -43,6 +43,7 @@ async def _session() -> Session:
     return session
 
 
+@pytest.mark.slow
 def test_hashed_and_per_row_subqueries_give_the_same_results(monkeypatch: pytest.MonkeyPatch) -> None:
     async def answers() -> list[list[tuple[object, ...]]]:
         session = await _session()
@@ -59,6 +60,7 @@ def test_hashed_and_per_row_subqueries_give_the_same_results(monkeypatch: pytest
         assert len(found[0]) > 0 or "HAVING" in sql, sql
 
 
+@pytest.mark.slow
 def test_scalar_subquery_is_used_as_an_index_bound() -> None:
     async def run() -> None:
         session = await _session()

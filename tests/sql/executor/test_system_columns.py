@@ -29,6 +29,7 @@ def test_rows_with_colliding_key_hashes_get_distinct_ctids(monkeypatch):
     run_async(run())
 
 
+@pytest.mark.slow
 def test_conditions_on_ctid_are_planned_as_index_lookups():
     async def run():
         session = await Database().session()
@@ -128,6 +129,7 @@ def test_hashed_ctid_survives_a_client_that_reads_its_block_and_offset_as_signed
         assert offset < 2**15 and text_parser(TID)(f"({block - 2**32},{offset})", EvalContext()) == ctid
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "query",
     [

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from tests.support.breadth import first_seeds_in_gate
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.encoding.keys import prefix_end, table_prefix
 from txndb.ranges.lockitems import EXCLUSIVE
@@ -17,6 +16,8 @@ from txndb.sql.executor.writes.writer import read_index_values
 from txndb.sql.session.session import Session
 from txndb.txn.api import Lock
 from txndb.txn.coordinator import Transaction
+
+pytestmark = pytest.mark.slow
 
 STATEMENTS = (
     "INSERT INTO t VALUES ({a}, {b}, '{c}') ON CONFLICT DO NOTHING",
@@ -79,7 +80,7 @@ LATER_CHANGES = (
 )
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(16)))
+@pytest.mark.parametrize("seed", range(16))
 def test_indexes_stay_consistent_under_random_writes_and_ddl(seed: int) -> None:
     async def run() -> None:
         db = Database()
@@ -198,6 +199,7 @@ def test_index_entries_of_a_failed_backfill_are_garbage_collected() -> None:
     assert before > after == 5000
 
 
+@pytest.mark.quick
 def test_rows_of_dropped_and_truncated_tables_are_garbage_collected() -> None:
     async def run() -> int:
         db = Database()
@@ -261,6 +263,7 @@ def test_pushed_down_filter_matches_the_same_filter_at_the_gateway(condition: st
     assert limited
 
 
+@pytest.mark.quick
 def test_error_in_a_filter_fails_the_statement_with_its_sqlstate() -> None:
     async def run() -> str:
         session = await Database().session()
@@ -327,6 +330,7 @@ def test_expression_index_needs_no_table_rewrite_and_survives_a_change_of_its_fu
     run_async(run())
 
 
+@pytest.mark.quick
 def test_constraint_errors_and_show_tables_report_the_schema_name() -> None:
     async def run() -> None:
         session = await Database().session()

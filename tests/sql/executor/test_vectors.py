@@ -6,7 +6,6 @@ import numpy as np
 import pytest
 
 import txndb
-from tests.support.breadth import only_in_gate
 from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc
 from txndb.sql.ddl.index_data import centroids
@@ -17,6 +16,8 @@ from txndb.sql.types import embeddings, hstore
 from txndb.sql.types.core import VECTOR
 from txndb.sql.types.numeric.floats import format_float4
 from txndb.storage import mvcc
+
+pytestmark = pytest.mark.slow
 
 ANSWERS = {
     "' [1, -0.5,1e-5 ,1234567,0.1,0]'::vector": "[1,-0.5,1e-05,1.234567e+06,0.1,0]",
@@ -90,6 +91,7 @@ def test_extension_expressions_give_the_expected_values_and_errors():
     run_async(run())
 
 
+@pytest.mark.quick
 def test_vector_halfvec_and_hstore_round_trip_in_binary_format():
     for name, elements in (("vector", "3f800000 c0200000"), ("halfvec", "3c00 c100")):
         values, sent = embeddings.values_of(name), bytes.fromhex(f"0002 0000 {elements}")
@@ -194,7 +196,7 @@ def test_hnsw_finds_the_nearest_of_unclustered_vectors(operator, monkeypatch):
 
 @pytest.mark.parametrize(
     "operator",
-    only_in_gate(["<#>"], ["<#>", "<=>"], reason="The gate makes the same check with another distance."),
+    ["<#>", "<=>"],
 )
 def test_hnsw_finds_the_nearest_of_clusters_far_from_the_origin(operator, monkeypatch):
     monkeypatch.setattr(centroids, "DIVIDED_ROWS_MIN", 100)
@@ -302,6 +304,7 @@ def test_nearest_neighbor_search_distinguishes_vectors_that_are_equal_after_quan
     run_async(run())
 
 
+@pytest.mark.quick
 def test_nearest_neighbor_search_ignores_dimension_mismatches_in_rows_that_the_filter_excludes():
     async def run():
         session = await Database().session()
@@ -318,6 +321,7 @@ def test_nearest_neighbor_search_ignores_dimension_mismatches_in_rows_that_the_f
     run_async(run())
 
 
+@pytest.mark.quick
 def test_stored_format_of_vector_index_entries_does_not_change():
     columns = (ColumnDesc(0, "k", 23), ColumnDesc(1, "v", VECTOR.oid, 2))
     lists = tuple(quantize(np.array(one), 63) for one in ([0, 1], [5, -2]))
@@ -327,7 +331,6 @@ def test_stored_format_of_vector_index_entries_does_not_change():
     assert (key.hex(), value.hex()) == ("102964290229012907", "92c4060000803f7ffdc4022907")
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize(
     ("operator", "operator_class"), [("<->", "l2"), ("<=>", "cosine"), ("<#>", "ip"), ("<+>", "l1")]
 )

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.breadth import only_in_gate
 from tests.support.sql.harness import Database, rows, run_async
 from txndb.cluster.options import RaftOptions
 from txndb.exceptions import SqlError
@@ -16,6 +15,8 @@ from txndb.memory.budget import MemoryBudget
 from txndb.resources.limits import NodeLimits
 from txndb.server.disk.io import InlineIo
 from txndb.server.disk.scratch import ScratchSpace
+
+pytestmark = pytest.mark.slow
 
 WIDTH, COUNT = 200_000, 400
 TOTAL = WIDTH * COUNT
@@ -73,11 +74,7 @@ async def _check(database: Database, sql: str) -> None:
 
 @pytest.mark.parametrize(
     "name",
-    only_in_gate(
-        QUERIES.keys() - {"intersect", "union"},
-        QUERIES,
-        reason="EXCEPT spills in the same way as these set operations.",
-    ),
+    QUERIES,
 )
 def test_wide_rows_are_not_all_in_memory_at_once(name: str, tmp_path: Path) -> None:
     async def run() -> None:
@@ -111,7 +108,6 @@ def test_spilling_preserves_rows_and_their_order(sql: str) -> None:
     assert run_async(run(1)) == run_async(run(1 << 30))
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize(
     ("made", "read", "code"),
     [
@@ -165,6 +161,7 @@ def test_wide_stored_rows_are_fetched_a_few_at_a_time(source: str) -> None:
     run_async(run())
 
 
+@pytest.mark.quick
 def test_aggregate_argument_is_not_evaluated_for_rows_that_its_filter_excludes() -> None:
     async def run() -> None:
         session = await Database().session()

@@ -34,6 +34,7 @@ async def turns_during(sql: str, *setup: str) -> tuple[int, list[tuple[object, .
     return turns, [tuple(row) for row in result.rows]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sql", "work"),
     [
@@ -52,6 +53,7 @@ def test_long_statement_yields_to_the_event_loop(sql: str, work: int) -> None:
     assert turns >= work // PAUSE_ROWS
 
 
+@pytest.mark.slow
 def test_sort_that_yields_to_the_event_loop_is_correct_and_stable() -> None:
     sql = f"SELECT g % 5, g % 3, g FROM generate_series(1, {ROWS}) g ORDER BY 1 DESC, 2"
     _, rows = run_async(turns_during(sql))
@@ -68,6 +70,7 @@ def test_repeated_empty_scans_yield_to_the_event_loop() -> None:
     assert run_async(run()) >= 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("comparison", "count"), [("= ANY", 20), ("<> ALL", 80)])
 def test_constant_array_is_not_searched_for_each_row(
     comparison: str, count: int, monkeypatch: pytest.MonkeyPatch
@@ -77,6 +80,7 @@ def test_constant_array_is_not_searched_for_each_row(
     assert run_async(turns_during(sql))[1] == [(count,)]
 
 
+@pytest.mark.slow
 def test_search_of_a_long_array_for_single_rows_yields_to_the_event_loop() -> None:
     array = ",".join(map(str, range(1000, 11_000)))
     inner = f"SELECT count(*) FROM generate_series(k, k) g WHERE g <> ALL ('{{{array}}}')"

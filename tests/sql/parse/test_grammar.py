@@ -41,6 +41,7 @@ def test_stored_parser_tables_are_up_to_date() -> None:
     ), "run python -m txndb.sql.parse.build"
 
 
+@pytest.mark.slow
 def test_grammar_has_only_the_expected_shift_reduce_conflicts(caplog: pytest.LogCaptureFixture) -> None:
     level = logger.level
     try:
@@ -81,6 +82,7 @@ def test_every_grammar_action_is_implemented_and_every_keyword_is_declared() -> 
     assert {t for t in terminals if not t.endswith("_LA")} - punctuation - KEYWORDS == set()
 
 
+@pytest.mark.slow
 def test_parser_builds_the_same_syntax_trees_with_and_without_its_fast_path_for_constants(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -98,6 +98,7 @@ def test_long_tokens_are_masked_like_short_ones():
     assert _logged_as_long("DROP TABLE " + "T" * 600) == f'DROP TABLE "{"t" * 63}"'
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [REPEATS_MAX - 1, REPEATS_MAX, REPEATS_MAX + 1])
 def test_token_that_is_scanned_in_pieces_keeps_its_value(count):
     for written, token in (

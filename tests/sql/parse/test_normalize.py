@@ -156,6 +156,7 @@ def test_positions_in_normalized_sql_map_back_to_the_original_text() -> None:
     assert normalized.original_position(0) == 0
 
 
+@pytest.mark.slow
 def test_normalization_preserves_psql_and_pgbench_statements(postgres_records) -> None:
     lifted = 0
     for sql in [*catalog_queries(postgres_records), *captured_statements(postgres_records)]:
@@ -181,6 +182,7 @@ def test_normalization_preserves_the_syntax_tree(sql: str) -> None:
     assert_round_trips(sql)
 
 
+@pytest.mark.slow
 def test_every_compared_statement_keeps_its_syntax_tree() -> None:
     lifted = 0
     for path in sorted((Path(__file__).parents[1] / "postgres").glob("*.txt")):
@@ -196,6 +198,7 @@ def test_every_compared_statement_keeps_its_syntax_tree() -> None:
     assert lifted > 5000
 
 
+@pytest.mark.slow
 def test_shortened_lists_lift_the_same_literals_as_whole_ones() -> None:
     rng = random.Random(1)
     items = ("1", "-2", "'a'", "3.5", "NULL", "date '2020-01-01'", "'b'::varchar(3)", "f(1, 'c', 2, 2, 2, 4)")

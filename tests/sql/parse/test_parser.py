@@ -162,6 +162,7 @@ def test_single_statement_parser_rejects_zero_or_several_statements() -> None:
     assert parse(" ; -- nothing\n;") == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "sql",
     [
@@ -193,6 +194,7 @@ def test_statements_within_the_depth_limit_parse() -> None:
     assert len(expression(" AND ".join(["a"] * 3000)).args) == 3000  # type: ignore[attr-defined]
 
 
+@pytest.mark.slow
 def test_psql_catalog_queries_parse(postgres_records) -> None:
     queries = catalog_queries(postgres_records)
     assert len(queries) == 169

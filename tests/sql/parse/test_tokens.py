@@ -135,6 +135,7 @@ _PIECES = st.sampled_from(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(st.one_of(_PIECES, st.text(max_size=3)), max_size=30).map("".join))
 def test_lexical_scan_covers_every_character_and_agrees_with_tokenize(sql: str) -> None:
     scanned = list(scan(sql))

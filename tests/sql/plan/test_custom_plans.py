@@ -15,6 +15,8 @@ from txndb.sql.executor.variants import VARIANTS_MAX
 from txndb.sql.optimizer import planner
 from txndb.sql.plan.physical import IndexScan
 
+pytestmark = pytest.mark.slow
+
 SET_UP = (
     "CREATE TABLE t (id int PRIMARY KEY, status text, k int, note text)",
     "CREATE INDEX t_status ON t (status)",
@@ -128,6 +130,7 @@ def test_selectivity_estimation_does_not_raise_evaluation_errors():
     ]
 
 
+@pytest.mark.quick
 def test_disabling_an_unknown_optimizer_rule_is_rejected():
     async def work():
         return await error_of(await Database().session(), "SET txndb.disabled_rules = 'semi_joins, nonsense'")
@@ -135,6 +138,7 @@ def test_disabling_an_unknown_optimizer_rule_is_rejected():
     assert run_async(work()).code == "22023"
 
 
+@pytest.mark.quick
 def test_planning_a_large_join_lets_other_tasks_run():
     async def work():
         session = await Database().session()

@@ -47,6 +47,7 @@ def nodes(conn, sql):
     return walk(conn.execute(f"EXPLAIN (ANALYZE, FORMAT JSON) {sql}").fetchall()[0][0][0]["Plan"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sql", "expected"),
     [
@@ -113,6 +114,7 @@ def test_explain_shows_the_plan_for_the_given_parameter_values(conn):
     assert text(conn, sql, (300,)) == "Seq Scan on t\n  Filter: (b = 300)"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sql", "line"),
     [
@@ -176,6 +178,7 @@ def test_postgres_fdw_reads_row_estimates_from_the_explain_output_of_txndb(postg
         postgres.rollback()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("columns", [("parent", "path"), ("path", "parent")])
 def test_without_statistics_a_locking_scan_prefers_the_index_of_a_foreign_key(conn, columns):
     """Scanning by `path` would lock the rows of all parents, so that editors of different parents would deadlock."""

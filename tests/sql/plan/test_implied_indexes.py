@@ -4,8 +4,9 @@ from random import Random
 
 import pytest
 
-from tests.support.breadth import first_seeds_in_gate
 from tests.support.sql.harness import Database, outcome, run_async
+
+pytestmark = pytest.mark.slow
 
 SCHEMA = """
     CREATE TYPE stage AS ENUM ('new', 'retry', 'done');
@@ -87,7 +88,7 @@ def draw_condition(rng, columns, depth=0):
     return f"({rng.choice(TERMS).format(*rng.sample(VALUES[column], 2), c=column)})"
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(6)))
+@pytest.mark.parametrize("seed", range(6))
 def test_random_conditions_find_the_same_rows_with_and_without_a_partial_index(seed):
     async def run():
         rng = Random(seed)

@@ -9,7 +9,6 @@ import re
 import psycopg
 import pytest
 
-from tests.support.breadth import first_seeds_in_gate
 from tests.support.postgres.statements import empty_database
 from tests.support.sql.harness import Database, outcome, run_async
 from txndb.sql.executor.variants import VARIANTS_MAX
@@ -172,7 +171,8 @@ async def problems_finding(session, index, spelling):
     await outcome(session, "DROP INDEX chosen, keyed")
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(SEEDS)))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(SEEDS))
 def test_an_index_and_its_dump_are_interchangeable(postgres_records, seed):
     rng = random.Random(seed)
     templates = [(draw_key(rng), draw_condition(rng)) for _ in range(INDEXES_PER_SEED)]

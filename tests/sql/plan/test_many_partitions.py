@@ -9,7 +9,6 @@ from random import Random
 
 import pytest
 
-from tests.support.breadth import first_seeds_in_gate, only_in_gate
 from tests.support.calls import counted_calls
 from tests.support.sql.harness import Database, error_of, new_session, outcome, rows, run_async
 from txndb.sql.catalog import plan_cache
@@ -17,6 +16,8 @@ from txndb.sql.catalog.leases import CatalogOutdatedError
 from txndb.sql.executor import child_scans
 from txndb.sql.session.blocks.catalog_use import CatalogUse
 from txndb.sql.session.planning import planner
+
+pytestmark = pytest.mark.slow
 
 SCHEMA = """
 CREATE TABLE orders (id int, day int, kind text CHECK (kind <> ''), PRIMARY KEY (day, id)) PARTITION BY RANGE (day);
@@ -61,10 +62,7 @@ async def add_days(session, days, tables=("orders", "lines"), style="plain"):
             await run_script(session, text)
 
 
-@pytest.mark.parametrize(
-    "style", only_in_gate(["attached"], STYLES, reason="The gate counts one way to make partitions.")
-)
-@pytest.mark.breadth(reason="It checks a cost at two sizes. The gate compares the results.")
+@pytest.mark.parametrize("style", STYLES)
 def test_first_execution_makes_as_many_calls_with_ten_times_the_partitions(style):
     async def calls_of_new_statements(session, prefix):
         """Return the least count of each statement, because background work is counted too."""
@@ -167,6 +165,7 @@ def test_new_partition_keeps_the_compiled_scans_of_the_others(monkeypatch):
     run_async(run())
 
 
+@pytest.mark.quick
 def test_statements_that_differ_only_in_a_function_do_not_share_scans():
     async def run():
         session = await new_session()
@@ -183,6 +182,7 @@ def test_statements_that_differ_only_in_a_function_do_not_share_scans():
     run_async(run())
 
 
+@pytest.mark.quick
 def test_plan_survives_a_lease_that_runs_out_while_it_is_made(monkeypatch):
     plan_statement, use = planner.plan_statement, CatalogUse.use
     plan_count = 0
@@ -282,6 +282,7 @@ def test_plan_counts_each_shape_and_the_sweep_lets_other_tasks_run(monkeypatch):
     run_async(run())
 
 
+@pytest.mark.quick
 def test_evicted_plan_is_freed_without_the_garbage_collector():
     async def run():
         session = await new_session()
@@ -351,14 +352,11 @@ def random_query(rng):
     )
 
 
-@pytest.mark.each_value_in_gate
 @pytest.mark.parametrize(
     "layout",
-    only_in_gate(
-        LAYOUTS.keys() - {"range"}, LAYOUTS, reason="The other layouts contain plain range partitions."
-    ),
+    LAYOUTS,
 )
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(4)))
+@pytest.mark.parametrize("seed", range(4))
 def test_ordered_queries_give_the_rows_of_a_plain_table(layout, seed):
     rng = Random(f"{layout} {seed}")
     values = ", ".join(

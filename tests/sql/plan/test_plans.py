@@ -54,6 +54,7 @@ async def _explain(session: Session, text: str) -> str:
     return "\n".join(row[0] or "" for row in found.rows or [])
 
 
+@pytest.mark.slow
 @pytest.mark.golden
 def test_plans_match_the_golden_files() -> None:
     with asyncio.Runner() as runner:
@@ -68,6 +69,7 @@ def test_every_rewrite_rule_has_golden_plans() -> None:
     assert {rule.__name__ for rule, _ in RULES} <= {path.stem for path in golden_paths("plan")}
 
 
+@pytest.mark.slow
 def test_each_query_of_the_access_path_workload_is_planned_with_the_scan_or_join_it_is_meant_to_test() -> (
     None
 ):
@@ -106,6 +108,7 @@ def test_each_query_of_the_access_path_workload_is_planned_with_the_scan_or_join
     run_async(run())
 
 
+@pytest.mark.slow
 def test_every_query_of_the_access_path_workload_finds_a_row_in_an_inheritance_parent() -> None:
     async def run() -> None:
         session = await Database().session()

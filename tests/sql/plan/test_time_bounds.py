@@ -8,6 +8,8 @@ import pytest
 
 from tests.support.sql.harness import Database, rows, run_async
 
+pytestmark = pytest.mark.slow
+
 TIMES = (
     "-infinity,infinity,2011-12-29 23:30,2011-12-30 12:00,2011-12-31 00:00,2011-12-31 00:30,"
     "2012-04-01 02:30,2012-04-01 03:30,2012-04-01 04:00,2012-09-30 03:30,2012-09-30 04:15"

@@ -49,7 +49,7 @@ def ann(keeper, connect):
     return connect("ann")
 
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 ENABLE_POLICY = "ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON t USING ({})"
 
 
@@ -226,6 +226,7 @@ def test_creating_an_object_of_the_same_name_cannot_hijack_another_users_object(
     assert rows(keeper, "TABLE w") == [(1,), (2,)]
 
 
+@pytest.mark.quick
 def test_stored_definition_requires_usage_on_the_schemas_it_references(keeper, ann):
     ann.execute("CREATE FUNCTION f(int = 1) RETURNS int IMMUTABLE RETURN 1")
     for sql in (
@@ -253,6 +254,7 @@ def test_index_build_and_view_refresh_run_functions_as_the_owner_of_the_relation
     assert rows(root, "SELECT current_user") == [("root",)]
 
 
+@pytest.mark.quick
 def test_cluster_administration_requires_a_superuser(keeper, tmp_path):
     for sql in (
         f"BACKUP TABLE t INTO '{tmp_path}'",
@@ -296,6 +298,7 @@ def test_login_enforces_connection_limits_and_privileges(root, ann, connect):
     assert rows(connect("keeper"), "SELECT current_user") == [("ann",)]
 
 
+@pytest.mark.quick
 def test_session_of_a_dropped_role_does_not_become_a_new_role_of_the_same_name(root, ann):
     root.execute("DROP OWNED BY ann; DROP USER ann; CREATE USER ann SUPERUSER; GRANT ALL ON t TO PUBLIC")
     assert is_denied(ann, "TABLE public.t")

@@ -7,6 +7,8 @@ import pytest
 from tests.support.backup.databases import code, now, rows
 from txndb.testing.world import SimulatedCluster
 
+pytestmark = pytest.mark.slow
+
 DENIED = "42501"
 
 
@@ -134,6 +136,7 @@ def test_an_open_transaction_obeys_later_changes_of_privileges(world, root, ann,
         ann.execute("ROLLBACK")
 
 
+@pytest.mark.quick
 def test_a_dump_goes_on_while_its_tables_are_dropped(root, ann):
     root.execute("GRANT SELECT ON t TO ann")
     ann.execute("BEGIN READ ONLY; TABLE menu")

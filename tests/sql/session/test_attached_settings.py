@@ -22,6 +22,8 @@ from txndb.sql.session.shared.statement_stats import shown_text
 from txndb.sql.session.shortcuts import pipelines
 from txndb.sql.session.shortcuts.routing import Route
 
+pytestmark = pytest.mark.slow
+
 TABLES = """
 CREATE EXTENSION pg_stat_statements;
 CREATE TABLE t (k int PRIMARY KEY, u int UNIQUE, a int, tags int[]);
@@ -115,6 +117,7 @@ def test_explain_shows_the_query_id_right_after_the_extension_is_created():
         assert plan[-1] == (f"Query Identifier: {id_of('SELECT 1')}",)
 
 
+@pytest.mark.quick
 def test_query_ids_never_change_because_the_catalog_stores_them():
     assert id_of("SELECT total FROM orders WHERE customer = 7 AND total > 9") == -1437976293214427146
 
@@ -296,6 +299,7 @@ def test_changes_are_transactional_keep_each_other_and_abort_no_transaction(worl
     assert world.node(2).sql.leases.current_catalog().attached is None
 
 
+@pytest.mark.quick
 def test_refusals_and_warnings():
     async def scenario():
         database = Database()
@@ -327,6 +331,7 @@ def test_refusals_and_warnings():
     run_async(scenario())
 
 
+@pytest.mark.quick
 def test_first_hint_of_a_session_gets_a_notice_also_if_its_plan_is_cached():
     async def scenario():
         database = Database()

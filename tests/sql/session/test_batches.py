@@ -61,6 +61,7 @@ def test_empty_simple_query_commits_an_extended_protocol_batch_sent_without_sync
     run_async(run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", ["SELECT 1 / 0", "SELEC", "SELECT 1; SELECT 1 / 0"])
 def test_failed_simple_query_rolls_back_an_extended_protocol_batch_sent_without_sync(text: str) -> None:
     async def run() -> None:
@@ -159,6 +160,7 @@ async def _tables(session: Session) -> list[Any]:
     return [row[1] for row in await rows(session, "SHOW TABLES")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("texts", "code"),
     [
@@ -286,7 +288,7 @@ def test_default_transaction_read_only_setting_applies_to_batches_and_multi_stat
 _RESULT_TYPE_CHANGED = "cached plan must not change result type"
 
 
-@pytest.mark.each_value_in_gate
+@pytest.mark.slow
 @pytest.mark.parametrize("max_rows", [0, 10])
 @pytest.mark.parametrize("final", [False, True])
 @pytest.mark.parametrize("change", ["ADD COLUMN z int DEFAULT 9", "DROP COLUMN b", "RENAME COLUMN b TO c"])

@@ -15,6 +15,7 @@ ERROR = "SELECT 1 / 0"
 WRITE = "INSERT INTO t VALUES (1)"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("statements", "phase"),
     [

@@ -41,6 +41,7 @@ async def _string(session: Session) -> None:
         pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transaction", [_block, _batch, _string])
 def test_failed_commit_reverts_the_settings_changed_in_the_transaction(
     transaction: Callable[[Session], Awaitable[None]],

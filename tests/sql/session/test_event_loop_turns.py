@@ -122,6 +122,7 @@ def _check_turns(sql: str, expected: str | None) -> None:
         gc.enable()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", STATEMENTS)
 def test_statement_yields_to_the_event_loop_at_short_intervals(
     name: str, monkeypatch: pytest.MonkeyPatch
@@ -131,6 +132,7 @@ def test_statement_yields_to_the_event_loop_at_short_intervals(
     _check_turns(*STATEMENTS[name])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("padding", ["--\n" * 500_000, ", 1" * 40_000], ids=["comments", "tokens"])
 def test_long_statement_is_audited_with_pauses(padding: str, capsys: pytest.CaptureFixture[str]) -> None:
     _check_turns(f"CREATE TABLE u AS SELECT ARRAY[1{padding}] AS last_word", None)
@@ -144,6 +146,7 @@ def test_leaseholder_counts_all_of_its_work_on_a_huge_value() -> None:
         allowance.spend(large_values.UNPAUSED_STEPS_MAX + 1)
 
 
+@pytest.mark.slow
 def test_search_that_outlasts_a_turn_moves_to_a_worker_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(match_time, "MOMENT_S", 0.001)
     monkeypatch.setattr(match_time, "TURN_S", 0.002)

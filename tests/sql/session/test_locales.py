@@ -25,6 +25,7 @@ SETUP = """CREATE TABLE amounts AS SELECT '12,50' AS t, 1::money AS m, '9g999' A
     CREATE FUNCTION parsed(t text) RETURNS bool LANGUAGE plpgsql AS 'DECLARE m money := t; BEGIN RETURN true; END'"""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("setting", DEPENDENT)
 def test_conversion_is_refused_under_a_foreign_locale_even_if_its_plan_is_cached(setting):
     async def check():

@@ -24,6 +24,8 @@ from txndb.sql.session.planning.planner import CHARACTER_BYTES
 from txndb.sql.session.session import Session
 from txndb.sql.session.shared.services import Cache
 
+pytestmark = pytest.mark.slow
+
 T = TypeVar("T")
 
 
@@ -282,6 +284,7 @@ async def _simple(session: Session, sql: str) -> list[tuple[Any, ...]]:
     return [row async for result in session.simple(sql) for row in result.rows]
 
 
+@pytest.mark.quick
 def test_a_chain_of_set_operations_resolves_its_types_from_left_to_right() -> None:
     async def run() -> None:
         session = await _session()
@@ -317,6 +320,7 @@ def test_cancel_interrupts_parsing_binding_and_code_generation(
     run_async(run())
 
 
+@pytest.mark.quick
 def test_statement_timeout_includes_the_time_spent_parsing() -> None:
     async def run() -> None:
         session = await _session()
@@ -346,6 +350,7 @@ def test_sql_text_with_far_too_many_tokens_is_rejected_before_tokenization() -> 
         check_length("1e+5 = 'a''b' OR " * terms)
 
 
+@pytest.mark.quick
 def test_plan_cache_is_limited_by_entry_count_and_total_size() -> None:
     cache = Cache(3, 100)
     for i in range(5):

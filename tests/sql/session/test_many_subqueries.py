@@ -19,6 +19,7 @@ def _select(sql: str) -> list[tuple[object, ...]]:
     return run_async(run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rest", ["ORDER BY k", "GROUP BY k ORDER BY k"])
 def test_select_list_supports_a_thousand_correlated_and_uncorrelated_subqueries(rest: str) -> None:
     items = ", ".join(f"(SELECT {i} + {'k' if i % 2 else 0})" for i in range(COUNT))

@@ -16,6 +16,8 @@ from txndb.sql.session.blocks.block import reading
 from txndb.sql.session.planning import planner
 from txndb.sql.session.planning.source import Source
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = """
 CREATE ROLE ann LOGIN; CREATE ROLE staff; GRANT staff TO ann;
 CREATE SCHEMA early; CREATE SCHEMA lib; GRANT USAGE ON SCHEMA early, lib TO ann;
@@ -172,6 +174,7 @@ def test_plan_based_on_uncommitted_ddl_is_discarded_on_rollback():
     run_async(run())
 
 
+@pytest.mark.quick
 def test_new_foreign_key_invalidates_a_for_update_plan_on_the_referenced_table(monkeypatch):
     """Adding a foreign key must invalidate a cached SELECT FOR UPDATE plan on the referenced table.
 

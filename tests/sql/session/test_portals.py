@@ -70,6 +70,7 @@ WRITES = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("write", WRITES)
 def test_suspended_portal_does_not_see_later_writes_of_its_transaction(write: str) -> None:
     async def run() -> list[Any]:
@@ -82,7 +83,7 @@ def test_suspended_portal_does_not_see_later_writes_of_its_transaction(write: st
     assert run_async(run()) == ROWS
 
 
-@pytest.mark.each_value_in_gate
+@pytest.mark.slow
 @pytest.mark.parametrize("max_rows", [0, 7])
 @pytest.mark.parametrize("write", WRITES)
 def test_portal_does_not_see_writes_made_after_bind(write: str, max_rows: int) -> None:
@@ -124,6 +125,7 @@ def test_read_only_portal_sees_data_as_of_bind_and_writing_portal_as_of_execute(
     assert run_async(run()) == [[], [(COUNT,)], [(7,)], [(7,)]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("max_rows", [0, 2])
 def test_error_while_buffering_a_portal_before_a_write_is_raised_only_when_the_portal_is_fetched(
     max_rows: int,
@@ -146,6 +148,7 @@ def test_error_while_buffering_a_portal_before_a_write_is_raised_only_when_the_p
     run_async(run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sql", "tag"),
     [
@@ -267,6 +270,7 @@ def test_unfetched_rows_of_a_portal_spill_before_the_transaction_writes() -> Non
     run_async(run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["INSERT INTO t VALUES (0, 0)", "ALTER TABLE t ADD COLUMN b int"])
 def test_transaction_with_a_suspended_portal_commits_under_its_catalog_lease(
     change: str, monkeypatch: pytest.MonkeyPatch
@@ -297,6 +301,7 @@ def test_transaction_with_a_suspended_portal_commits_under_its_catalog_lease(
     assert run_async(run()) == (True, [True] if change.startswith("ALTER") else [])
 
 
+@pytest.mark.slow
 def test_portal_has_no_side_effects_for_unfetched_rows() -> None:
     async def run() -> None:
         session = await _session()

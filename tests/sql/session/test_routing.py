@@ -20,6 +20,7 @@ async def session_with_table():
     return session
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "sql", "route", "pipelined_route"),
     [

@@ -33,6 +33,7 @@ async def database_with(*schemas: str) -> tuple[Database, Session]:
     return database, admin
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["parameter", "options", "flag", "set_config", "job"])
 def test_unquoted_name_is_folded(way: str) -> None:
     async def check() -> None:
@@ -69,6 +70,7 @@ def test_settings_of_roles_and_databases_keep_names_with_commas_and_quotes() -> 
     run_async(check())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stored", ["My Tenant,, public", "Acme, public", '"$user", Acme'])
 def test_unquoted_path_that_an_early_release_stored_keeps_its_meaning(stored: str) -> None:
     async def check() -> None:
@@ -109,6 +111,7 @@ SUBSTITUTES = """
     SET search_path = own, public"""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "statement",
     [

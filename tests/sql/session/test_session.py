@@ -76,6 +76,7 @@ def test_wounded_transaction_fails_with_40001_and_is_retried_with_its_original_a
     assert run_async(run()) == ("40001", True, True, [(5,)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("begin", "end", "retry"),
     [
@@ -485,6 +486,7 @@ def test_copy_reads_and_writes_text_and_csv() -> None:
     run_async(run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("data", "code"),
     [
@@ -540,6 +542,7 @@ def test_as_of_system_time_before_the_database_existed_is_rejected() -> None:
     assert run_async(run()) == "22023"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "statement",
     [
@@ -600,6 +603,7 @@ def test_statements_that_differ_only_in_literals_share_a_cached_plan() -> None:
     assert run_async(run()) == 0
 
 
+@pytest.mark.slow
 def test_multi_row_insert_uses_one_sequence_value_per_row() -> None:
     async def run() -> list[Any]:
         db = Database()

@@ -40,6 +40,7 @@ async def _write(session: Session, how: str) -> None:
 WRITES = ("EXECUTE ins(1, 1)", "EXPLAIN ANALYZE INSERT INTO t VALUES (1, 1)", "COPY")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", [READ_WRITE, READ_ONLY])
 @pytest.mark.parametrize("how", WRITES)
 def test_writes_before_set_transaction_are_committed(how: str, mode: str) -> None:
@@ -131,6 +132,7 @@ def test_read_only_mode_set_inside_a_savepoint_ends_with_the_savepoint() -> None
     assert run_async(run()) == [(0,), (1,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "sql", "code"),
     [
@@ -165,6 +167,7 @@ SET_ON = "SET transaction_read_only = on"
 SET_OFF = "SET transaction_read_only TO off"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "sql", "code"),
     [
@@ -200,6 +203,7 @@ def test_setting_transaction_read_only_or_transaction_isolation_behaves_like_set
     assert run_async(run()) == code
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sql", "code"),
     [
@@ -228,6 +232,7 @@ def test_transaction_modes_apply_to_a_multi_statement_query(sql: str, code: str)
     assert run_async(run()) == (code, "E" if "BEGIN" in sql and code == "25006" else "I")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["SET TRANSACTION READ ONLY", SET_ON, "BEGIN READ ONLY"])
 def test_read_only_mode_applies_to_an_extended_protocol_batch(mode: str) -> None:
     """Writes made before the transaction becomes read-only are committed, and later writes are rejected."""

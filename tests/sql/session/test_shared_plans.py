@@ -34,6 +34,7 @@ STATEMENTS: dict[str, Callable[[int], str]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", STATEMENTS)
 def test_similar_statements_are_not_parsed_or_planned_again(name: str) -> None:
     async def scenario() -> None:

@@ -117,6 +117,7 @@ async def assert_index_scan(session, partition, selected: str = "v") -> None:
     assert "Seq Scan" not in plan and not re.search(r"Filter: .*txndb_key", plan), plan
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", TABLES)
 def test_partitions_cover_each_row_once_with_index_scans_under_any_settings(kind: str) -> None:
     async def scenario() -> None:
@@ -141,6 +142,7 @@ def test_partitions_cover_each_row_once_with_index_scans_under_any_settings(kind
     run_async(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("script", [PLAIN, SHARDED, COLOCATED], ids=["plain", "sharded", "co-located"])
 def test_condition_combines_with_other_conditions_orders_joins_and_locks(script: str) -> None:
     queries = (
@@ -168,6 +170,7 @@ def test_condition_combines_with_other_conditions_orders_joins_and_locks(script:
     run_async(scenario())
 
 
+@pytest.mark.slow
 def test_key_column_supports_every_comparison() -> None:
     async def scenario() -> None:
         _, session = await prepared(PLAIN)
@@ -212,6 +215,7 @@ def test_empty_tables_have_partitions_that_select_nothing() -> None:
     run_async(scenario())
 
 
+@pytest.mark.slow
 def test_several_tables_share_one_timestamp_and_survive_later_ddl() -> None:
     async def scenario() -> None:
         _, session = await prepared(f"{PLAIN}; CREATE TABLE u AS SELECT 0 AS v")
@@ -244,6 +248,7 @@ def test_sizes_add_up_to_the_table_and_leave_out_its_neighbours() -> None:
 POLICY = "ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON t USING (v % 2 = 0)"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "grant", "count", "has_sizes"),
     [

@@ -62,6 +62,7 @@ def test_large_results_are_streamed_in_the_simple_and_extended_query_protocols()
     run_async(run())
 
 
+@pytest.mark.slow
 def test_query_with_side_effects_still_streams_rows_in_batches() -> None:
     async def run() -> None:
         _, session = await _session()
@@ -144,6 +145,7 @@ def test_streaming_fails_when_the_transaction_has_lost_its_locks(monkeypatch: py
     run_async(run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [COUNT, 10 * COUNT])
 def test_streaming_confirms_the_locks_once_however_many_pages_it_reads(monkeypatch, count):
     """A confirmation lists every page that was locked, so one for each page would make the cost quadratic."""
@@ -185,6 +187,7 @@ def test_cancel_request_between_row_batches_aborts_a_streamed_result() -> None:
     run_async(run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["close", "session"])
 def test_closing_a_streamed_result_or_its_session_releases_the_catalog_lease(end: str) -> None:
     async def run() -> None:

@@ -7,6 +7,8 @@ import pytest
 from tests.support.calls import count_calls
 from txndb.testing.world import SimulatedCluster
 
+pytestmark = pytest.mark.slow
+
 SMALL, LARGE = 3, 15
 TENANT = """
 CREATE SCHEMA {s}; SET search_path = {s}; CREATE ROLE {s} LOGIN; CREATE TYPE e AS ENUM ('a');
@@ -51,7 +53,6 @@ OF_ONE_TENANT = [
 OF_ALL_TENANTS = [query.format("~ '^s[0-9]'") for query in IN_SCHEMA]
 
 
-@pytest.mark.breadth(reason="It checks a cost at two sizes. The gate compares the cached rows.")
 def test_query_after_ddl_costs_calls_only_for_the_tenants_that_it_is_about():
     with SimulatedCluster(1, error_bound_us=0, compatibility="postgres18") as world:
         run = world.connect(autocommit=True).execute

@@ -45,7 +45,6 @@ def check_documented(names, patterns):
     assert [pattern for pattern, matched in matches.items() if not matched] == []
 
 
-@pytest.mark.breadth(reason="It checks the manual's list of differences, which must be right in a release.")
 def test_every_difference_in_the_rows_of_user_objects_is_documented(postgres_url, node_url):
     references = referenced_catalogs(postgres_url)
     with empty_database(postgres_url, "compared") as theirs, empty_database(node_url, "compared") as ours:
@@ -59,7 +58,6 @@ def test_every_difference_in_the_rows_of_built_in_objects_is_documented(connecti
     check_documented(differing_built_in_rows(*connections), known_patterns("built_in_rows"))
 
 
-@pytest.mark.breadth(reason="It checks the manual's list of differences, which must be right in a release.")
 def test_every_missing_function_operator_and_cast_is_documented(connections, postgres_url):
     missing = missing_built_ins(*connections, referenced_catalogs(postgres_url))
     check_documented(missing.difference(REFUSED), known_patterns("built_ins"))

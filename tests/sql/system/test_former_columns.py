@@ -13,6 +13,8 @@ from txndb.sql.catalog.descriptors import decode_descriptor
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.system.relations import read_relations
 
+pytestmark = pytest.mark.slow
+
 STORED_VIEWS = {
     "SELECT attname, attlen, atttypmod, attcacheoff, pg_typeof(attndims)::text FROM all_columns": [
         ("amname", 64, -1, -1, "integer")
@@ -89,6 +91,7 @@ def test_new_views_have_the_present_columns():
     run_async(scenario())
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "query", ["SELECT attcacheoff FROM pg_attribute", "SELECT * FROM pg_prepared_statement()"]
 )

@@ -80,6 +80,7 @@ EXPRESSIONS = {
 }
 
 
+@pytest.mark.slow
 def test_catalog_functions_return_the_expected_values() -> None:
     found = asyncio.run(_values(*EXPRESSIONS))
     assert dict(zip(EXPRESSIONS, found, strict=True)) == EXPRESSIONS
@@ -102,6 +103,7 @@ ERRORS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("expression", ERRORS)
 def test_catalog_functions_reject_invalid_arguments(expression: str) -> None:
     with pytest.raises(TxndbError) as caught:
@@ -209,6 +211,7 @@ def test_pg_class_shows_uncommitted_ddl_to_its_transaction_until_rollback() -> N
     assert asyncio.run(scenario()) == ["2", "0"]
 
 
+@pytest.mark.slow
 def test_every_system_relation_can_be_read() -> None:
     async def scenario() -> None:
         session = await make_session(*SAMPLE, "create extension pg_stat_statements", "analyze")
@@ -221,6 +224,7 @@ def test_every_system_relation_can_be_read() -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_oids_are_unique_within_each_system_catalog_table() -> None:
     async def scenario() -> list[tuple[str, int, int]]:
         session = await make_session(*SAMPLE, "alter table dept add column x int check (x > 0)")
@@ -235,6 +239,7 @@ def test_oids_are_unique_within_each_system_catalog_table() -> None:
     assert [(n, rows) for n, rows, _ in found] == [(n, distinct) for n, _, distinct in found]
 
 
+@pytest.mark.slow
 def test_system_catalogs_have_no_dangling_references() -> None:
     """Each oid that one system catalog refers to must have a row in the referenced catalog."""
     broken = (
@@ -299,6 +304,7 @@ def test_correlated_exists_on_pg_type_is_false_when_no_row_matches() -> None:
     assert asyncio.run(scenario()) == ["t", "f"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("expression", "code"),
     [
@@ -326,6 +332,7 @@ def test_pg_type_lists_a_type_of_an_uninstalled_extension_only_while_a_column_us
     asyncio.run(run())
 
 
+@pytest.mark.slow
 def test_transactions_that_begin_at_the_same_moment_have_different_numbers() -> None:
     world = leased()
     sessions = [world.connect(node) for node in (1, 1, 2, 3)]

@@ -53,6 +53,7 @@ async def _psql(program: str, port: int, script: str) -> str:
     return "\n".join(line.rstrip() for line in output.decode().splitlines())
 
 
+@pytest.mark.slow
 @pytest.mark.golden
 @pytest.mark.parametrize("path", golden_paths("pgcatalog"), ids=lambda path: path.stem)
 def test_psql_output_matches_the_golden_files(path: Path) -> None:

@@ -6,12 +6,15 @@ import asyncio
 from typing import Any
 
 import psycopg
+import pytest
 
 from tests.support.postgres.records import Records
 from tests.support.postgres.reference import reference_database
 from tests.support.sql.client_statements import captured_statements, catalog_queries, psql_commands
 from tests.support.sql.sample_schema import SAMPLE, as_texts, make_session, texts
 from txndb.exceptions import TxndbError
+
+pytestmark = pytest.mark.slow
 
 _RELATIONS = ("emp", "dept", "preset", "changed", "emp_hired", "emp_pkey", "dept_id_seq", "nokey_not_there")
 
@@ -51,6 +54,7 @@ def test_recorded_psql_catalog_queries_fail_only_for_missing_objects(postgres_re
     assert asyncio.run(scenario()) == EXPECTED_ERRORS
 
 
+@pytest.mark.quick
 def test_pgbench_partition_query_reports_an_unpartitioned_table(postgres_records) -> None:
     queries = [
         q for q in captured_statements(postgres_records) if "pg_catalog." in q and q.startswith("select o.n")
@@ -205,6 +209,7 @@ def test_correlated_subqueries_match_postgres(postgres_records) -> None:
     _compare(postgres_records, "subqueries", list(NESTED))
 
 
+@pytest.mark.quick
 def test_pg_type_rows_of_builtin_types_match_postgres(postgres_records) -> None:
     query = (
         "select typname, typlen, typbyval, typtype, typcategory, typispreferred, typdelim, typelem, typarray, typalign,"

@@ -9,7 +9,6 @@ import pytest
 from msgspec.structs import replace
 
 from tests.sql.system.random_ddl import SETUP, random_statement
-from tests.support.breadth import first_seeds_in_gate
 from tests.support.frozen import old_database
 from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.memory.budget import MemoryKind
@@ -56,7 +55,8 @@ async def context_of(session):
         return replace(context, catalog=context.catalog.tracking(None))
 
 
-@pytest.mark.parametrize("seed", first_seeds_in_gate(1, range(4)))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
 def test_cached_rows_equal_those_built_from_scratch(seed):
     chance = random.Random(seed)
 
@@ -105,6 +105,7 @@ async def tenants(database, count=12):
     return session
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "query",
     [
@@ -124,6 +125,7 @@ def test_query_about_one_table_builds_only_its_rows(built, query):
     assert set(built) == {"t1"}
 
 
+@pytest.mark.slow
 def test_rows_are_shared_and_ddl_rebuilds_only_those_of_what_it_changed(built, monkeypatch):
     query = (
         "SELECT count(*) FROM information_schema.columns WHERE ordinal_position < 3 AND table_name LIKE 't_'"
@@ -284,6 +286,7 @@ def test_parts_with_the_oids_of_an_older_release_are_found_by_key(built):
     assert set(built) == {"t1"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("condition", "count"),
     [
@@ -313,6 +316,7 @@ def test_keys_leave_out_no_row_that_the_condition_allows(condition, count):
     run_async(scenario())
 
 
+@pytest.mark.slow
 def test_visible_relations_are_the_same_by_key_and_by_a_full_scan():
     query = "SELECT oid FROM pg_class WHERE pg_table_is_visible(oid)"
 

@@ -49,6 +49,7 @@ def test_txndb_and_postgres_read_each_others_messages(connection, postgres_url):
                 assert value(reader, "pgp_sym_decrypt(dearmor(%s), %s, %s)", message, key, options) == text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", ["s2k-count=1024", "s2k-mode=1,sess-key=1,compress-algo=2"])
 def test_changed_message_is_refused_or_has_the_same_text(connection, options):
     message = value(connection, "pgp_sym_encrypt('text', 'key', %s)", options)
@@ -77,6 +78,7 @@ def test_unsupported_cipher_or_format_is_refused(connection, call):
         value(connection, call)
 
 
+@pytest.mark.slow
 def test_decompression_stops_at_the_memory_budget(connection):
     with txndb.connect(memory="4GB") as roomy:
         message = value(
@@ -87,7 +89,7 @@ def test_decompression_stops_at_the_memory_budget(connection):
     assert refusal.value.sqlstate == "53200"
 
 
-@pytest.mark.each_value_in_gate
+@pytest.mark.slow
 @pytest.mark.parametrize("is_constant", [False, True])
 @pytest.mark.parametrize(("length", "options"), [(1, "s2k-count=65011712"), (16_000_000, "compress-algo=2")])
 def test_stretching_and_decompression_let_other_tasks_run(length, options, is_constant):
@@ -109,6 +111,7 @@ def test_stretching_and_decompression_let_other_tasks_run(length, options, is_co
     run_async(scenario())
 
 
+@pytest.mark.slow
 def test_keys_reach_neither_the_log_nor_the_statistics():
     world = LeaseWorld()
     session = world.connect(1)

@@ -16,6 +16,8 @@ from txndb.sql.types.datetime.interval import fields_typmod
 from txndb.sql.types.text.patterns import ilike_matcher, like_matcher
 from txndb.sql.types.text.regexes import regex_match
 
+pytestmark = pytest.mark.slow
+
 ALPHABETS = {
     "date": "0123456789-/. JanBC,MondayT",
     "timestamp": "0123456789-:. TZ+JanBCpm,/now",

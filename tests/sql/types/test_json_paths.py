@@ -88,6 +88,7 @@ def outcomes(document: str, text: str) -> list[object]:
     return results
 
 
+@pytest.mark.slow
 def test_shortcuts_and_the_division_into_functions_change_no_result(monkeypatch):
     rand = random.Random(1)
     cases = [draw_case(rand) for _ in range(1000)]
@@ -122,6 +123,7 @@ def test_filter_on_a_key_takes_one_call_for_each_element():
     assert count_calls(lambda: path.query_array(document, text)) < 2 * 50
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text", ["$" + "[0, 0]" * 40 + ".a", "$[*]" + " ? (exists($[*]" * 30 + ".a" + "))" * 30]
 )

@@ -68,6 +68,7 @@ def _values(name: str) -> list[object]:
 TYPES = [*VALUES, *(f"{name}[]" for name in VALUES)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in TYPES if compares(lookup_type(name))])
 def test_encoded_keys_sort_like_their_values(name: str) -> None:
     type_ = lookup_type(name)

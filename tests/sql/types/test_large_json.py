@@ -12,6 +12,8 @@ from txndb.exceptions import SqlError
 from txndb.sql.large_values import PAUSING, Pausing
 from txndb.sql.types.json import access, scanning, text
 
+pytestmark = pytest.mark.slow
+
 SCALARS = (None, True, 0, -12, 10**25, 1.5, 1e30, "", "a", 'é"],\\', "x" * 30)
 
 
@@ -107,11 +109,13 @@ def test_member_of_jsonb_is_the_canonical_text_of_its_value():
             assert access.json_member(document, key) == access.item(array, index) == expected
 
 
+@pytest.mark.quick
 def test_short_document_is_split_once_for_all_its_members():
     document = text.canonical('{"a": [1], "b": 2}')
     assert text.split(document) is text.split(document)
 
 
+@pytest.mark.quick
 def test_long_document_is_split_in_one_call_only_where_nothing_can_pause(monkeypatch):
     monkeypatch.setattr(text, "CACHED_CHARACTERS_MAX", 0)
     monkeypatch.setattr(text, "LOADED_AT_ONCE_MAX", 0)

@@ -32,6 +32,7 @@ def assert_fast(work: Callable[[], object]) -> object:
         return work()
 
 
+@pytest.mark.slow
 def test_arithmetic_on_huge_numerics_is_fast() -> None:
     assert assert_fast(lambda: numericmath.sqrt(Decimal("1e131070"))) == Decimal("1e65535")
     assert assert_fast(lambda: decimals.divide(LARGEST, Decimal(2))) == Decimal("5e131070")
@@ -52,6 +53,7 @@ def test_square_roots_are_rounded_half_up() -> None:
     assert decimals.square_root(Decimal(10) ** 60 + Decimal(10) ** 30, 0) == Decimal(10) ** 30
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("digits", [160, 1000])
 def test_high_precision_ln_and_exp_match_the_decimal_module(digits: int) -> None:
     rng, context = Random(digits), Context(prec=digits, Emin=-999_999, Emax=999_999)
@@ -69,6 +71,7 @@ def _close(a: Decimal, b: Decimal, context: Context) -> bool:
     return abs(context.subtract(a, b)) <= abs(b).scaleb(2 - context.prec, context)
 
 
+@pytest.mark.slow
 def test_oversized_string_and_array_results_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     large = "x" * 10_000
     monkeypatch.setattr(arrays, "ELEMENTS_MAX", 3)
@@ -106,6 +109,7 @@ def test_gcd_and_lcm_of_huge_numerics_are_fast() -> None:
     )
 
 
+@pytest.mark.slow
 def test_numeric_gcd_and_lcm_match_integer_arithmetic() -> None:
     rng = Random(1)
     for bits in [0, 1, 4, 30] * 50 + [30_000]:
@@ -126,6 +130,7 @@ def _naive(pattern: str, value: str) -> bool:
     return re.fullmatch("".join(parts.get(c) or re.escape(c) for c in pattern), value, re.DOTALL) is not None
 
 
+@pytest.mark.slow
 def test_like_and_ilike_agree_with_an_equivalent_regex() -> None:
     rng = Random(1)
     for _ in range(20_000):

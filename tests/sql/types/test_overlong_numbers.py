@@ -199,9 +199,7 @@ async def is_internal_error(session, sql):
         await session.execute("ROLLBACK")
 
 
-@pytest.mark.breadth(
-    reason="It tries every function and type. The gate tries parameters, COPY and the driver."
-)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("places", "number"),
     [
@@ -224,6 +222,7 @@ def test_an_overlong_number_causes_no_internal_error(places, number):
     assert run_async(run()) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "type_name", ["int", "bigint", "float8", "oid", "money", "interval", "date", "int[]"]
 )

@@ -9,6 +9,8 @@ import pytest
 from tests.support.postgres.records import Mode
 from tests.support.sql.type_cases import Case, evaluate, parse_case
 
+pytestmark = pytest.mark.slow
+
 TABLES = Path(__file__).parent / "tables"
 
 

@@ -38,6 +38,7 @@ def short_matches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(match_time, "MATCH_S_MAX", 0.005)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pattern", TOO_SLOW)
 def test_catastrophic_backtracking_times_out(pattern: str, short_matches: None) -> None:
     for call in (regexes.regex_match, regexfns.substring, regexfns.regexp_split_to_array):

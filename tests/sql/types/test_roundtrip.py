@@ -75,6 +75,7 @@ def same(sql_type: SqlType, a: Any, b: Any) -> bool:
     return equal and text_encoder(sql_type)(a) == text_encoder(sql_type)(b)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", VALUES)
 def test_values_round_trip_through_the_text_and_binary_wire_formats(name: str) -> None:
     sql_type = lookup_type(name)
@@ -90,6 +91,7 @@ def test_values_round_trip_through_the_text_and_binary_wire_formats(name: str) -
     check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", VALUES)
 def test_decoding_random_bytes_raises_only_sql_errors(name: str) -> None:
     sql_type = lookup_type(name)
@@ -160,6 +162,7 @@ def test_values_round_trip_between_psycopg_and_txndb_codecs(value: Any, form: Fo
     assert transformer.get_loader(oid, form).load(encoded) == value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["float8", "numeric", "interval", "int4[]", "char", "text"])
 def test_sorting_and_grouping_agree_on_which_values_are_equal(name: str) -> None:
     sql_type = lookup_type(name)
@@ -187,6 +190,7 @@ def test_nan_sorts_above_every_number_and_equals_itself() -> None:
         assert equal(nan) == equal(type(nan)("nan"))
 
 
+@pytest.mark.slow
 def test_float4_text_is_short_and_round_trips() -> None:
     encode, decode = text_encoder(lookup_type("real")), text_decoder(lookup_type("real"))
 

@@ -21,6 +21,7 @@ USES = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("definition", NEW_TYPES, ids=lambda definition: definition.name)
 def test_every_use_of_a_new_type_can_be_stored(definition: TypeDefinition) -> None:
     statements = [use.format(type=definition.name) for use in USES]

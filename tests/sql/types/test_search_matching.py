@@ -5,6 +5,8 @@ from __future__ import annotations
 from random import Random
 from unittest.mock import patch
 
+import pytest
+
 from txndb.sql.types.search import matching, queries, vectors, words
 from txndb.text import regex
 
@@ -16,6 +18,7 @@ def _results(vector: str, query: str, method: int) -> tuple[bool, float, float]:
     return matching.matches(vector, query), matching.rank(*arguments), matching.rank_by_covers(*arguments)
 
 
+@pytest.mark.slow
 def test_text_search_matches_and_ranks_a_partly_parsed_tsvector_like_a_fully_parsed_one() -> None:
     rng = Random(1)
     for _ in range(500):

@@ -53,6 +53,7 @@ def test_binary_input_is_in_its_declared_encoding():
         binary_decoder(XML)(b"<")
 
 
+@pytest.mark.slow
 def test_long_work_can_be_canceled():
     async def run():
         session = await new_session()

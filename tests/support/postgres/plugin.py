@@ -10,7 +10,6 @@ from functools import cache, partial
 import psycopg
 import pytest
 
-from tests.support.breadth import only_in_gate
 from tests.support.postgres.records import Mode, Records
 from tests.support.postgres.server import (
     OLDEST_PEER_VERSION,
@@ -20,11 +19,7 @@ from tests.support.postgres.server import (
     temporary_postgres,
 )
 
-PEER_VERSIONS = only_in_gate(
-    [REFERENCE_VERSION],
-    [OLDEST_PEER_VERSION, REFERENCE_VERSION],
-    reason="The gate makes the same check with the newest PostgreSQL.",
-)
+PEER_VERSIONS = [OLDEST_PEER_VERSION, REFERENCE_VERSION]
 MARKERS_BY_FIXTURE = {
     "postgres_url": "live_postgres",
     "peer_url": "live_postgres",

@@ -1,13 +1,13 @@
-"""The option `--colocate`, with which every eligible table of the tests' process is stored in a group (rule N3).
+"""Stores every eligible table of the tests' process in a group (rule N3).
 
 Descriptors and the system catalog do not show it, and scans keep the order of the keys, so the tests' expected rows
-still hold. Tests of plans, of ranges and of stored keys fail in this mode.
+still hold. Plans, ranges and stored keys differ.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 
 import pytest
 from msgspec.structs import replace
@@ -35,14 +35,4 @@ def colocating_all_tables() -> Iterator[None]:
                 lambda scan: orders_buckets(replace(scan, for_order=scan.for_order or not scan.index.buckets))
             ),
         )
-        yield
-
-
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--colocate", action="store_true", help="store every eligible table in a group")
-
-
-@pytest.fixture(autouse=True, scope="session")
-def colocate_if_asked(request: pytest.FixtureRequest) -> Iterator[None]:
-    with colocating_all_tables() if request.config.getoption("colocate") else nullcontext():
         yield

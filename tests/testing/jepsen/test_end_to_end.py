@@ -20,7 +20,6 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from tests.support.breadth import only_in_gate
 from tests.support.jepsen import prolong_run
 from tests.support.skips import Capability, require
 from tests.support.waiting import wait_until
@@ -33,8 +32,9 @@ from txndb.testing.jepsen.namespaces import NamespaceLinks, owner_lives, owner_t
 from txndb.testing.jepsen.run import remove_leftovers
 from txndb.workloads.api import ConnectionLostError
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.breadth(reason="The gate runs this workload on real processes in `test_nemesis.py`.")
+
 @pytest.mark.process
 def test_list_append_workload_finds_no_violation_while_nodes_are_killed_and_paused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -71,11 +71,7 @@ def processes_of(directory: Path) -> list[int]:
 @pytest.mark.process
 @pytest.mark.parametrize(
     "number",
-    only_in_gate(
-        [signal.SIGKILL],
-        [signal.SIGINT, signal.SIGTERM, signal.SIGKILL],
-        reason="The gate tests the signal that cannot be caught.",
-    ),
+    [signal.SIGINT, signal.SIGTERM, signal.SIGKILL],
 )
 def test_interrupted_jepsen_run_leaves_no_processes_or_network_namespaces(
     tmp_path: Path, number: signal.Signals
@@ -177,6 +173,7 @@ def test_response_timeout_raises_a_connection_lost_error(node: tuple[int, str, i
     asyncio.run(scenario())
 
 
+@pytest.mark.quick
 @pytest.mark.process
 def test_connecting_to_an_unreachable_node_raises_a_connection_lost_error() -> None:
     with socket.socket() as taken:
@@ -292,6 +289,7 @@ def test_cleanup_removes_only_network_namespaces_whose_jepsen_process_has_exited
     assert owner_lives(f"{owner_tag()}-hub") and not owner_lives(left)
 
 
+@pytest.mark.quick
 def test_filled_test_disk_rejects_writes_until_its_space_is_freed(tmp_path: Path) -> None:
     require(Capability.MOUNTS)
     small = disk.SmallDisk(tmp_path / "data", 4 * 1024 * 1024)

@@ -23,6 +23,8 @@ from txndb.testing.jepsen.client import StatementResult, WireClient, WireConnect
 from txndb.testing.jepsen.fleet import Fleet, NodeState, Setup
 from txndb.testing.jepsen.links import ProxyLinks
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
@@ -72,7 +74,6 @@ def test_node_exit_is_reported_unless_it_was_expected(fleet: Fleet) -> None:
     assert fleet.restart_down_nodes()
 
 
-@pytest.mark.breadth(reason="It tests a testing tool, of which the gate runs the main path.")
 @pytest.mark.process
 def test_late_exit_for_lack_of_space_is_excused_only_if_that_process_had_a_full_disk(tmp_path, monkeypatch):
     require(Capability.MOUNTS)
@@ -125,6 +126,7 @@ class Gateways:
         return [(3, "nowhere", 1)]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "error, counted",
     [

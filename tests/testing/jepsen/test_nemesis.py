@@ -26,6 +26,8 @@ from txndb.testing.jepsen.links import halves
 from txndb.testing.jepsen.namespaces import NamespaceLinks, run
 from txndb.testing.jepsen.plan import unavailable
 
+pytestmark = pytest.mark.slow
+
 DELAY_S: Final = 0.1
 CLIENTS: Final = 4
 

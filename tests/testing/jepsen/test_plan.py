@@ -69,6 +69,7 @@ def test_disk_full_fault_in_a_single_node_cluster_targets_that_node() -> None:
     assert planned.setup().small_disks == {1}
 
 
+@pytest.mark.slow
 def test_seed_selects_which_workload_runs_with_skew_beyond_the_clock_error_bound() -> None:
     workloads = ("bank", "append", "register")
     found = {
