@@ -26,6 +26,7 @@ from functools import partial
 
 from tests.fuzz.differential.children import ChildrenTrial
 from tests.fuzz.differential.crossing import CrossingTrial
+from tests.fuzz.differential.effects import EffectTrial
 from tests.fuzz.differential.exchanges import ExchangeTrial
 from tests.fuzz.differential.grammar.coverage import Coverage
 from tests.fuzz.differential.grammar.trial import GrammarTrial
@@ -55,12 +56,14 @@ def _kinds_of_trial(
         return (CrossingTrial,)
     if options.routines:
         return (RoutineTrial,)
+    if options.effects:
+        return (EffectTrial,)
     # The graphs rely on the order of the primary key, which buckets do not keep.
     if options.sharded or options.colocated:
         return Trial, RoutineTrial
     if options.homes:
         return Trial, ChildrenTrial, CrossingTrial, RoutineTrial
-    return Trial, GraphTrial, CrossingTrial, RoutineTrial
+    return Trial, GraphTrial, CrossingTrial, RoutineTrial, EffectTrial
 
 
 def main() -> int:
@@ -89,6 +92,9 @@ def main() -> int:
         "--routines",
         action="store_true",
         help="only draw nested subqueries, loops, triggers, functions and policies",
+    )
+    only.add_argument(
+        "--effects", action="store_true", help="only compare notices, sequences, written rows and locks"
     )
     parser.add_argument("--sharded", action="store_true", help="make txndb's indexes hash-sharded")
     parser.add_argument("--colocated", action="store_true", help="use a group and reference tables on txndb")

@@ -8,7 +8,7 @@ import subprocess
 import tempfile
 from collections import Counter
 from collections.abc import Generator, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from itertools import zip_longest
 from pathlib import Path
@@ -102,12 +102,14 @@ class Reply:
     tag: str = ""
     types: tuple[int, ...] = ()
     rows: tuple[tuple[str | None, ...], ...] = ()
-    notices: frozenset[str] = frozenset()
-    """The SQLSTATEs of the notices that a failed statement sent."""
+    notices: tuple[str, ...] = field(default=(), compare=False)
+    """The sorted SQLSTATEs of the notices that the statement sent."""
     names: tuple[str, ...] = field(default=(), compare=False)
 
     def __str__(self) -> str:
-        return f"{self.error} {self.message}" if self.error else f"{self.tag} {self.types} {list(self.rows)}"
+        if self.error:
+            return f"{self.error} {self.message}"
+        return f"{self.tag} {self.types} {list(self.rows)} {' '.join(self.notices)}".rstrip()
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,6 +168,8 @@ def _kind(statement: Statement, expected: Reply, actual: Reply) -> str:
     arrange = tuple if statement.ordered else Counter
     if arrange(expected.rows) != arrange(actual.rows):
         return "other rows"
+    if statement.has_notices and expected.notices != actual.notices:
+        return "other notices"
     if statement.named and expected.names != actual.names:
         return f"the columns {actual.names} instead of {expected.names}"
     return SAME if expected.tag == actual.tag else "another command tag"
@@ -192,19 +196,21 @@ class Session:
             )
         except psycopg.OperationalError as error:
             return Reply("08006", str(error))
+        notices = tuple(sorted(code for _, code in outcome.notices))
         for answer in outcome.answers:
             if answer.kind == "FATAL_ERROR":
                 context = re.findall("(?:DETAIL|CONTEXT): .*", self.client.connection.get_error_message())
                 return Reply(
                     answer.error[0] or "08006",
                     " ".join([outcome.message, *context]),
-                    notices=frozenset(code for _, code in outcome.notices),
+                    notices=notices,
                 )
         last = outcome.answers[-1]
         return Reply(
             tag=last.tag,
             types=tuple(column.type_oid for column in last.columns),
             rows=last.rows,
+            notices=notices,
             names=tuple(column.name for column in last.columns),
         )
 
@@ -237,6 +243,17 @@ class Session:
         keep, undo = self.begin()
         reply = self.send(text, params)
         self.send(undo if reply.error else keep)
+        return reply
+
+
+def _send_in_new_session(url: str, text: str) -> Reply:
+    session = Session(url)
+    with closing(session.client):
+        session.query(
+            "BEGIN ISOLATION LEVEL READ COMMITTED; SET search_path = drawn; SET lock_timeout = '20s'"
+        )
+        reply = session.send(text)
+        session.query("ROLLBACK")
         return reply
 
 
@@ -303,6 +320,8 @@ class Servers:
             return self._inspect()
         if statement.only_on:
             return self._run_alone(statement)
+        if statement.in_other_session:
+            return compare(statement, *(_send_in_new_session(url, text) for url in self._urls))
         if text.startswith(_TRANSACTION_CONTROL):
             expected = self.postgres.send(text)
             if reason := exclusion(BY_POSTGRES, text, expected) or self._recheck_of_invalid_key(expected):

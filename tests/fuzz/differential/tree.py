@@ -97,6 +97,10 @@ class Statement:
     """Whether the statement has an ORDER BY that fixes its row order, so that the order is compared too."""
     named: bool = False
     """Whether the names of the result's columns are compared too."""
+    has_notices: bool = False
+    """Whether the SQLSTATEs of its notices are compared too, in any order."""
+    in_other_session: bool = False
+    """Whether a second session of each server runs it, in a transaction of its own at READ COMMITTED."""
     one_error: bool = False
     """Whether the statement can fail in only one way, so that both servers must report the same SQLSTATE.
 
@@ -129,6 +133,7 @@ class Statement:
             "".join(f"SET {name} = '{value}'; " for name, value in self.steering)
             + f"{text};"
             + (f"  -- parameters: {list(params)}" if params else "")
+            + "  -- in another session" * self.in_other_session
             + (f"  -- only on {self.only_on}" if self.only_on else "")
             + (f"  -- on PostgreSQL: {self.on_postgres}" if self.on_postgres else "")
         )
