@@ -70,6 +70,32 @@ def test_results_are_those_of_calls(monkeypatch):
     assert inlined == results()
 
 
+@pytest.mark.parametrize("clause", ["FOR UPDATE", "FOR SHARE NOWAIT", "FOR UPDATE OF t, listed SKIP LOCKED"])
+def test_locking_clause_does_not_reach_the_tables_of_a_function(tmp_path, clause):
+    claim = f"SELECT t.k FROM t JOIN (SELECT * FROM open_queues()) listed ON listed.id = t.queue WHERE k = %s {clause}"
+    with txndb.connect(tmp_path) as first, txndb.connect(tmp_path) as second:
+        first.execute(
+            """CREATE TABLE queues (id int PRIMARY KEY); CREATE TABLE t (k int PRIMARY KEY, queue int);
+            INSERT INTO queues VALUES (1); INSERT INTO t VALUES (1, 1), (2, 1);
+            CREATE FUNCTION open_queues() RETURNS SETOF queues LANGUAGE sql STABLE AS 'SELECT * FROM queues'"""
+        )
+        first.commit()
+        for worker in (first, second):
+            worker.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
+        assert first.execute(claim, (1,)).fetchall() == [(1,)]
+        assert second.execute("SELECT id FROM queues FOR UPDATE SKIP LOCKED").fetchall() == [(1,)]
+        assert second.execute("SELECT k FROM t FOR UPDATE SKIP LOCKED").fetchall() == [(2,)]
+
+
+def test_role_that_only_reads_the_table_of_a_function_may_lock_other_rows(conn):
+    conn.execute(
+        """CREATE TABLE jobs AS SELECT 2 AS k; CREATE ROLE worker; GRANT SELECT ON t TO worker;
+        GRANT SELECT, UPDATE ON jobs TO worker; ALTER TABLE t ENABLE ROW LEVEL SECURITY;
+        CREATE POLICY reading ON t FOR SELECT USING (true); SET ROLE worker"""
+    )
+    assert conn.execute("SELECT k FROM jobs JOIN above(1) USING (k) FOR UPDATE").fetchall() == [(2,)]
+
+
 def test_conditions_reach_the_index_through_a_function(conn):
     conn.execute("CREATE FUNCTION is_seven(k int) RETURNS bool LANGUAGE sql RETURN k = 7")
     for query in ("SELECT * FROM above(1) WHERE k = 7", "SELECT * FROM t WHERE is_seven(k)"):

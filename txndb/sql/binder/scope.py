@@ -293,6 +293,7 @@ class BindContext:
         self.shared: list[tuple[ast.CommonTable, Logical, list[str]]] = []
         """The materialized CTEs that have been bound. The index of each is its number."""
         self.inlined_ctes: list[range] = []  # the column ids of each inlined reference to a CTE
+        self.inlined_functions: list[range] = []  # the column ids of each inlined function in FROM
         self.collation = catalog.default_collation(info.database_id)
         self.from_items: list[FromItem] = []
         self.table_columns: dict[int, tuple[int, int]] = {}

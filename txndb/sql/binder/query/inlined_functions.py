@@ -66,6 +66,7 @@ def inlined_rows(exprs: ExprBinder, call: Expr, name: str, flags: tuple[bool, bo
         st.calls, st.shares_snapshot = flags
     assert inner.variables is not None
     saved = st.inlining, st.is_top
+    first_id = st.next_column_id
     with inside_definition(st, st.required_privileges.user):
         st.variables = replace(inner.variables, values=args)
         st.inlining = inner.inlining
@@ -74,6 +75,7 @@ def inlined_rows(exprs: ExprBinder, call: Expr, name: str, flags: tuple[bool, bo
             plan, _ = exprs.bind_query(query, Scope())
         finally:
             st.inlining, st.is_top = saved
+    st.inlined_functions.append(range(first_id, st.next_column_id))
     pairs = zip(plan.columns, fields, strict=True)
     values = tuple(coerce(st, column, type_, Coercion.ASSIGNMENT) for column, (type_, _) in pairs)
     return Project(tuple(st.new_col(*field) for field in fields), plan, values)

@@ -7,7 +7,7 @@ Each scan that a clause reaches gets its lock strength and wait policy. For exam
 makes the scan of `a` lock its rows shared, makes `b` a `LockTarget` of the `ClaimRows` node above the join, and
 leaves the scan of `c` an ordinary read. As in PostgreSQL, a table that several clauses name gets the strongest lock,
 and NOWAIT takes precedence over SKIP LOCKED. A clause without OF does not reach into a CTE, whose tables are ordinary
-reads too.
+reads too. No clause reaches into a function, even if that is inlined.
 """
 
 from __future__ import annotations
@@ -67,8 +67,9 @@ def bind_locking(
     for clause in query.locking:
         if resolver := queries.st.resolving(clause):
             resolver.locked |= {n.pos: c.range for n in clause.of for c in scope.columns if c.table == n.name}
+        exempt = queries.st.inlined_functions + ([] if clause.of else queries.st.inlined_ctes)
         for scan in [scan for item in _from_items(clause, plan, scope) for scan in _scans_in(item)]:
-            if not clause.of and any(scan.columns[0].id in ids for ids in queries.st.inlined_ctes):
+            if any(scan.columns[0].id in ids for ids in exempt):
                 continue
             if not queries.st.catalog.is_temporary(scan.table):
                 queries.st.locks_permanent_table = True
