@@ -173,6 +173,9 @@ def _innermost_read(probe: BindsExprs, parts: list[ast.Expr]) -> Scope | None:
     saved = [dict(scope.outer) for scope in scopes]
     for scope in scopes:
         scope.outer.clear()
+    st = probe.st
+    saved_flags = st.inlining, st.calls, st.shares_snapshot
+    st.inlining = None  # An argument counts even if its function ignores it.
     try:
         if any(columns_read(probe, probe.bind(part)) for part in parts):
             return None
@@ -180,6 +183,7 @@ def _innermost_read(probe: BindsExprs, parts: list[ast.Expr]) -> Scope | None:
     except SqlError:
         return None  # binding the aggregate reports the error
     finally:
+        st.inlining, st.calls, st.shares_snapshot = saved_flags
         for scope, outer in zip(scopes, saved, strict=True):
             scope.outer.clear()
             scope.outer.update(outer)
