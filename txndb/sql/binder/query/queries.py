@@ -30,6 +30,7 @@ from txndb.sql.binder.query.grouping_sets import (
     with_fields_of_rows,
     without_repeated_sets,
 )
+from txndb.sql.binder.query.lateral_functions import with_functions_placed
 from txndb.sql.binder.query.locking import bind_locking
 from txndb.sql.binder.query.locking_cursors import LockingCursor
 from txndb.sql.binder.scalar import functions as fns
@@ -114,13 +115,13 @@ class QueryBinder:
         return ExprBinder(self.st, scope, self.bind_query, clause=clause, aggregates=aggregates)
 
     def filtered(self, plan: Logical, scope: Scope, where: ast.Expr | None) -> Logical:
-        """Apply a WHERE clause, if there is one."""
-        if where is None:
-            return plan
-        exprs = self.exprs(scope, "WHERE")
-        condition = exprs.bind_condition(where, "WHERE")
-        plan = exprs.take_applies(plan)
-        return Filter(plan.columns, plan, (condition,))
+        """Complete the plan of a FROM clause with the WHERE clause, if there is one."""
+        if where is not None:
+            exprs = self.exprs(scope, "WHERE")
+            condition = exprs.bind_condition(where, "WHERE")
+            plan = exprs.take_applies(plan)
+            plan = Filter(plan.columns, plan, (condition,))
+        return with_functions_placed(plan) if self.st.may_write or self.st.calls_volatile else plan
 
     def bind_query(
         self, query: ast.Query, scope: Scope, *, keep_unknown: bool = False
