@@ -221,6 +221,8 @@ class BindContext:
     """If this context tries a function's body, the functions that have been tried for the outermost call."""
     query_binder: Callable[[BindContext], Any] | None = None
     """Makes the `QueryBinder` of such a body, which is in a layer above that of expressions."""
+    type_parameters: Callable[[BindContext, Sequence[Cte]], None] | None = None
+    """Gives untyped parameters the types that these new CTEs determine (`query.cte_parameters`)."""
     is_in_older_routine = False
     """Whether the statement belongs to a routine that lacks a `Correction`, because an index may hold its results."""
 
@@ -454,6 +456,10 @@ class BindContext:
             yield_point(10)
             if table.pos or not isinstance(table.query, ast.Query):  # a stored query has been checked
                 self.unnamed[id(table)] = frame[table.name], visible
+        if tables and self.type_parameters is not None:
+            self.type_parameters(
+                self, [frame[table.name] for table, frame in zip(tables, frames, strict=True)]
+            )
         self.is_top = False
 
     def find_cte(self, name: str) -> Cte | None:

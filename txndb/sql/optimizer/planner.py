@@ -16,6 +16,7 @@ from txndb.sql.binder.modify.child_tables import bind_child_tables
 from txndb.sql.binder.modify.dml import BoundDml, DmlBinder
 from txndb.sql.binder.modify.dml_policies import with_privilege_checks
 from txndb.sql.binder.modify.merge import bind_merge
+from txndb.sql.binder.query.cte_parameters import CteParameters
 from txndb.sql.binder.query.from_clause import check_unreferenced_ctes
 from txndb.sql.binder.query.inheritance import is_append_rel
 from txndb.sql.binder.query.queries import QueryBinder
@@ -109,6 +110,8 @@ def plan_statement(
     if for_cursor and isinstance(node, ast.Query):
         bind_context.cursor_query = node
     bind_context.plan_modifying_cte = partial(_bind_modification, bind_context)
+    if bind_context.variables is None and not bind_context.params_absent and not bind_context.lifted_strings:
+        bind_context.type_parameters = CteParameters(_bind_modification)
     bound = (
         _bind_query(bind_context, node)
         if isinstance(node, ast.Query)
