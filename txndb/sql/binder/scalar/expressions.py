@@ -118,6 +118,7 @@ from txndb.sql.types.core import (
     INT2VECTOR,
     INT4,
     OIDVECTOR,
+    RECORD,
     ROW_TYPES,
     TEXT,
     UNKNOWN,
@@ -378,6 +379,14 @@ class ExprBinder:
         made = inlined(st, self.applies, made, first) if st.calls else guard_subqueries(self, made, first)
         st.calls |= before
         return made
+
+    def under_filter(self, node: ast.FunctionCall, bind: Callable[[], Sequence[Expr]]) -> list[Expr]:
+        """Bind parts of an aggregate by calling `bind`, so that their subqueries have no effect for the rows that its
+        FILTER drops.
+        """
+        if node.filter is None:
+            return list(bind())
+        return list(self._lazily(lambda: MakeArray(RECORD, tuple(bind()))).children())
 
     # --- operators
 
@@ -847,7 +856,7 @@ class ExprBinder:
         if special is not None:
             return special(self, node)
         node = without_void_params(self, node)
-        own = bind_routine(self, node)
+        own = bind_routine(self, node) if node.filter is None else self._filtered_routine(node)
         if own is not None:
             if isinstance(own, SetCall):
                 self._must_allow_sets(node)
@@ -1051,7 +1060,7 @@ class ExprBinder:
             )
         self._inside_aggregate = True
         try:
-            args = [self.bind(arg) for arg in node.args]
+            args = self.under_filter(node, lambda: [self.bind(arg) for arg in node.args])
             condition = self.bind_condition(node.filter, "FILTER") if node.filter is not None else None
             order = self._aggregate_order(node, args)
             for key, item in zip(node.order_by, order, strict=True):
@@ -1077,8 +1086,17 @@ class ExprBinder:
                     self._probe().bind(key.expr)  # A definition stores the names of both.
                 items.append(sort_item(self, key, args[node.args.index(key.expr)]))
             else:
-                items.append(sort_item(self, key))
+                items.append(self._filtered_sort_item(node, key))
         return tuple((item.expr, item.descending, item.nulls_first) for item in items)
+
+    def _filtered_routine(self, node: ast.FunctionCall) -> Expr | None:
+        """Bind a call with FILTER if its aggregate is user-defined."""
+        calls = self.under_filter(node, lambda: list(filter(None, [bind_routine(self, node)])))
+        return calls[0] if calls else None
+
+    def _filtered_sort_item(self, node: ast.FunctionCall, key: ast.SortKey) -> SortItem:
+        (value,) = self.under_filter(node, lambda: [self.bind_known(key.expr)])
+        return sort_item(self, key, value)
 
     def _unified(self, nodes: Sequence[ast.Expr], what: str) -> list[Expr]:
         return unify(

@@ -107,7 +107,7 @@ def bind_call(binder: BindsExprs, node: ast.FunctionCall, windows: Windows) -> E
     if node.filter is not None and not aggregate:
         message = "FILTER is not implemented for non-aggregate window functions"
         raise FeatureNotSupportedError(message, position=node.pos)
-    args = [binder.bind(arg) for arg in node.args]
+    args = binder.under_filter(node, lambda: [binder.bind(arg) for arg in node.args])
     condition = binder.bind_condition(node.filter, "FILTER") if node.filter is not None else None
     spec = _whole(windows, node.over)
     partition = tuple(binder.bind_known(key) for key in spec.partition_by)

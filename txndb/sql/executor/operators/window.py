@@ -11,7 +11,7 @@ an exact `combine`, so floating-point sums are recomputed for each frame, as in 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from itertools import chain, repeat
+from itertools import chain, compress, repeat
 from operator import concat
 from typing import Any, Final
 
@@ -129,11 +129,16 @@ class Function:
         call = self.call
         args = part.new_sequence(is_wide=self.wide)
         for rows in pieces_of(part.rows, PAUSE_ROWS):
-            while rows:
-                computed = self._arguments(x, rows)
-                args.extend(computed)
-                yield_point(len(rows) // 4)
-                rows = rows[len(computed) :]
+            if self.keep is None:
+                for computed in self._arguments(x, rows):
+                    args.extend(computed)
+                continue
+            kept = self.keep(rows, x.params, x.env)
+            places = iter(kept)
+            for computed in self._arguments(x, list(compress(rows, kept))):
+                args.extend(_with_gaps(computed, places))
+            args.extend([None for _ in places])
+            yield_point(len(rows) // 4)
         distances = checked(call.frame, self.distances((), x.params, x.env))
         spans = frames(call.frame, part, distances, self._ranges(x, part))
         if call.spec is not None:
@@ -142,16 +147,16 @@ class Function:
             return _BY_PLACE[call.name](part, args)
         return _in_frame(call.name, args, spans)
 
-    def _arguments(self, x: ExecContext, rows: Rows) -> list[Any]:
-        """Compute the arguments for the rows, or for the first ones if they are large. An excluded row gets None."""
-        computed = self.args(rows, x.params, x.env)
-        args: list[Any] = computed[0] if self.wide else computed
-        if self.call.spec is not None and self.call.spec.strict:
-            args = [None if None in values else values for values in args]
-        if self.keep is not None:
-            kept = self.keep(rows[: len(args)], x.params, x.env)
-            args = [values if is_kept else None for values, is_kept in zip(args, kept, strict=True)]
-        return args
+    def _arguments(self, x: ExecContext, rows: Rows) -> Iterator[list[Any]]:
+        """Yield the rows' arguments, a few at a time if they are large. A row that the function ignores gets None."""
+        while rows:
+            computed = self.args(rows, x.params, x.env)
+            args: list[Any] = computed[0] if self.wide else computed
+            if self.call.spec is not None and self.call.spec.strict:
+                args = [None if None in values else values for values in args]
+            yield args
+            yield_point(len(rows) // 4)
+            rows = rows[len(args) :]
 
     def _ranges(self, x: ExecContext, part: Partition) -> Ranges | None:
         if self.ranges is None:
@@ -161,6 +166,16 @@ class Function:
         if (key := sort_key(self.call.frame.value.type)) is not None:
             triples = (tuple(None if value is None else key(value) for value in triple) for triple in triples)
         return Ranges(part.keep(triples), self.descending)
+
+
+def _with_gaps(args: list[Any], kept: Iterator[bool]) -> list[Any]:
+    """Put None before the arguments of each row for the rows before it that FILTER has dropped."""
+    spread: list[Any] = []
+    for values in args:
+        while not next(kept):
+            spread.append(None)
+        spread.append(values)
+    return spread
 
 
 # --- aggregates over frames
