@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
+from txndb.exceptions import SqlError
 from txndb.primitives.datum import Datum
 from txndb.sql import functions
 from txndb.sql.bridge import yield_point
@@ -547,8 +548,16 @@ class SubqueryFailure(msgspec.Struct, frozen=True):
 
     code: str
     message: str
-    detail: str
-    hint: str
+    texts: dict[str, str]
+    """The error's other fields, by name."""
+
+    @classmethod
+    def of(cls, error: SqlError) -> SubqueryFailure:
+        names = ("detail", "hint", "schema", "table", "column", "datatype", "constraint")
+        return cls(error.code, error.message, {name: getattr(error, name) for name in names})
+
+    def error(self) -> SqlError:
+        return SqlError(self.code, self.message, position=0, **self.texts)
 
 
 class MemberSet:

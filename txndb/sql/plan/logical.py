@@ -414,7 +414,7 @@ class Apply(Logical, frozen=True, eq=False):
     param: int | None = None
     first: bool = False
     may_fail: bool = False
-    """Whether a data error becomes the column's value, to be raised only if that value is read."""
+    """Whether an error becomes the column's value, to be raised only if that value is read."""
 
     def inputs(self) -> tuple[Logical, ...]:
         return (self.input, self.subplan)

@@ -96,7 +96,7 @@ def reached(column: Col) -> Expr:
 
 def _raise_if_failed(value: Datum) -> Datum:
     if isinstance(value, SubqueryFailure):
-        raise sql_error(value.code, value.message, detail=value.detail, hint=value.hint)
+        raise value.error()
     return value
 
 

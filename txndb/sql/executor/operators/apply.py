@@ -172,7 +172,7 @@ class Apply(Operator):
         try:
             values = await self._results(runs)
         except (TooManyRowsError, SqlError) as error:
-            if isinstance(error, SqlError) and error.code[:2] in _WAITING_CLASSES:
+            if isinstance(error, SqlError) and not _may_depend_on_row(error):
                 raise
             account.clear()
             return {}
@@ -238,7 +238,7 @@ class Apply(Operator):
         try:
             return await keyed.answer(x, batch, memo) if await keyed.read(x, hold, memo) else None
         except SqlError as error:
-            if not _is_data_error(error):
+            if not _may_depend_on_row(error):
                 raise
             memo.clear()  # the error may come from a row that no outer row matches
             hold.clear()
@@ -269,9 +269,9 @@ class Apply(Operator):
                 try:
                     value = memo[token] = await self.run_once(x, key, results)
                 except SqlError as error:
-                    if not (self.may_fail and _is_data_error(error)):
+                    if not (self.may_fail and _may_depend_on_row(error)):
                         raise
-                    value = memo[token] = SubqueryFailure(error.code, error.message, error.detail, error.hint)
+                    value = memo[token] = SubqueryFailure.of(error)
                 await x.yield_to_loop(1)
                 size += (added := _result_bytes(value) + value_bytes(key))
                 if key and hold.add(added):
@@ -359,8 +359,8 @@ def _result_bytes(result: Datum) -> int:
     return value_bytes(content)
 
 
-def _is_data_error(error: SqlError) -> bool:
-    return error.code[:2] in ("21", "22")
+def _may_depend_on_row(error: SqlError) -> bool:
+    return error.code[:2] not in _WAITING_CLASSES
 
 
 def memo_key(key: Row, *, forms: bool) -> Any:
