@@ -6,7 +6,8 @@ result, a condition can be compiled in two other ways: as Python that is truthy 
 or exactly when it is FALSE (for NOT inside filters).
 
 Invariants:
-1. Each subexpression is evaluated at most once per row, arguments left to right.
+1. Each subexpression is evaluated at most once per row, arguments left to right. A strict call may skip its
+   arguments after a NULL, unless one of them is volatile.
 2. The source contains only generated names. Values and functions come in through the namespace, so user input is never
    compiled.
 3. No function is long or deeply nested, because Python compiles a function without pausing, in more than linear time,
@@ -168,6 +169,8 @@ class Codegen:
         """How many calls of such functions it has, including those that are the same for all rows."""
         self._is_repeatable = True
         """Whether the source has no effect and no other routine for each row, so that it may be evaluated twice."""
+        self._volatile_count = 0
+        """How many volatile calls the source has."""
         self._nodes = 0
         self._depth = 0
         self._free: set[str] = set()
@@ -259,6 +262,7 @@ class Codegen:
         self._has_lookups |= part._has_lookups
         self._lookup_count += part._lookup_count
         self._is_repeatable &= part._is_repeatable
+        self._volatile_count += part._volatile_count
         name = self.temp()
         arguments = ", ".join([*part.row_names, *free])
         self.preamble.append(
@@ -358,6 +362,7 @@ class Codegen:
         self._lookup_count += isinstance(expr.fn, RoutineCall) and expr.fn.is_lookup
         if expr.volatility == "v":
             self._is_repeatable = False
+            self._volatile_count += 1
         elif isinstance(expr.fn, RoutineCall) and self.repeats:
             self._has_lookups |= expr.fn.is_lookup
             self._is_repeatable &= expr.fn.is_lookup
@@ -372,8 +377,15 @@ class Codegen:
                 )
             return [], self._function_call(expr, f"{'ctx, ' if expr.needs else ''}{items}")
         uses = [int(m) for m in _PLACEHOLDER.findall(template)] if template is not None else []
-        for i, arg in enumerate(expr.args):
-            source = self.value(arg)
+        volatile_count = self._volatile_count
+        sources = [self.value(arg) for arg in expr.args]
+        if len(sources) > 1 and self._volatile_count > volatile_count:
+            # A NULL must not keep another argument from having its effects.
+            temps = [self.temp() for _ in sources]
+            assignments = (f"({temp} := {source})" for temp, source in zip(temps, sources, strict=True))
+            checks.append(f"({', '.join(assignments)})")
+            sources = temps
+        for i, (arg, source) in enumerate(zip(expr.args, sources, strict=True)):
             name = source
             if expr.strict and self.nullable(arg):
                 if _SIMPLE.match(source) and not source.startswith("r["):
