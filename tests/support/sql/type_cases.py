@@ -44,6 +44,7 @@ from txndb.sql.types import (
     parse_text,
 )
 from txndb.sql.types.core import UNKNOWN
+from txndb.sql.types.random_draws import RandomDraws
 from txndb.sql.types.text.match_time import WORKER
 from txndb.sql.types.zones import zone_by_name
 
@@ -135,8 +136,7 @@ def context(zone: str = "UTC") -> Context:
         zone=zone_by_name(zone),
         txn_time_us=NOW_US,
         clock_us=lambda: NOW_US,
-        random=Random(1).random,
-        random_bytes=lambda count: bytes(range(count)),
+        random=RandomDraws(Random(1).random, lambda count: bytes(range(count))),
     )
 
 

@@ -111,7 +111,7 @@ def _hmac(data: bytes, key: bytes, name: str) -> bytes:
 def _random_bytes(ctx: EvalContext, count: int) -> bytes:
     if not 1 <= count <= _RANDOM_BYTES_MAX:
         raise sql_error(SqlState.EXTERNAL_ROUTINE_INVOCATION_EXCEPTION, "Length not in range")
-    return ctx.random_bytes(count)
+    return ctx.random.next_bytes(count)
 
 
 def _pgcrypto() -> Iterator[Builtin]:

@@ -33,12 +33,12 @@ def make_salt(ctx: EvalContext, kind: str, cost: int = 0) -> str:
     if kind.lower() in ("des", "xdes"):
         raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, _NO_DES, hint="Use gen_salt('bf').")
     if kind.lower() == "md5":
-        return "$1$" + "".join(_MD5_ALPHABET[byte % 64] for byte in ctx.random_bytes(8))
+        return "$1$" + "".join(_MD5_ALPHABET[byte % 64] for byte in ctx.random.next_bytes(8))
     if kind.lower() != "bf":
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "gen_salt: Unknown salt algorithm")
     if cost and not 4 <= cost <= 31:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "gen_salt: Incorrect number of rounds")
-    return f"$2a${cost or 6:02}$" + b64encode(ctx.random_bytes(16)).decode().translate(_TO_BCRYPT)
+    return f"$2a${cost or 6:02}$" + b64encode(ctx.random.next_bytes(16)).decode().translate(_TO_BCRYPT)
 
 
 def crypt(password: str, salt: str) -> str:

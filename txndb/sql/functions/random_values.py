@@ -29,7 +29,7 @@ def _up_to(ctx: EvalContext, highest: int) -> int:
         drawn = 0
         for left in range(highest.bit_length(), 0, -_BITS_PER_DRAW):
             bits = min(left, _BITS_PER_DRAW)
-            drawn = drawn << bits | int(ctx.random() * (1 << bits))
+            drawn = drawn << bits | int(ctx.random.next_number() * (1 << bits))
         if drawn <= highest:
             return drawn
 
@@ -69,8 +69,8 @@ def _numeric(ctx: EvalContext, low: Decimal, high: Decimal) -> Decimal:
 
 def _normal(ctx: EvalContext, mean: float = 0.0, deviation: float = 1.0) -> float:
     """Draw from a normal distribution by the Box-Muller transform."""
-    radius = math.sqrt(-2 * math.log(1 - ctx.random()))
-    return deviation * (radius * math.sin(2 * math.pi * (1 - ctx.random()))) + mean
+    radius = math.sqrt(-2 * math.log(1 - ctx.random.next_number()))
+    return deviation * (radius * math.sin(2 * math.pi * (1 - ctx.random.next_number()))) + mean
 
 
 def _chosen(ctx: EvalContext, array: list[Datum], count: int) -> list[Datum]:
@@ -94,7 +94,7 @@ def _sample(ctx: EvalContext, array: list[Datum], count: int) -> list[Datum]:
 
 _random = partial(Function, needs="rand")
 BUILTINS: Final[tuple[Builtin, ...]] = (
-    _random("random", (), FLOAT8, lambda ctx: ctx.random()),
+    _random("random", (), FLOAT8, lambda ctx: ctx.random.next_number()),
     _random("setseed", (FLOAT8,), VOID, set_seed),
     *added(
         16,

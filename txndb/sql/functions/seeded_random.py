@@ -49,5 +49,5 @@ def set_seed(ctx: EvalContext, seed: float) -> str:
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE, f"setseed parameter {seed:g} is out of allowed range [-1,1]"
         )
-    ctx.random = _Generator(int(seed * ((1 << _FRACTION_BITS) - 1))).draw
+    ctx.random.seed(_Generator(int(seed * ((1 << _FRACTION_BITS) - 1))).draw)
     return ""

@@ -23,15 +23,15 @@ _V7_TICKS_PER_MS: Final = 4096
 def _uuid_v1(ctx: EvalContext) -> bytes:
     """Return a version 1 UUID with a random node address."""
     ticks = ctx.now_us() * 10 + _V1_TICKS_BEFORE_2000
-    clock = ctx.random_bytes(2)
-    node = bytearray(ctx.random_bytes(6))
+    clock = ctx.random.next_bytes(2)
+    node = bytearray(ctx.random.next_bytes(6))
     node[0] |= 1  # No real address has the multicast bit.
     head = (ticks & 0xFFFFFFFF, ticks >> 32 & 0xFFFF, ticks >> 48 & 0x0FFF | 0x1000)
     return uuid.UUID(fields=(*head, clock[0] & 0x3F | 0x80, clock[1], int.from_bytes(node, "big"))).bytes
 
 
 def _uuid_v4(ctx: EvalContext) -> bytes:
-    return uuid.UUID(bytes=ctx.random_bytes(16), version=4).bytes
+    return uuid.UUID(bytes=ctx.random.next_bytes(16), version=4).bytes
 
 
 def _uuid_from_name(make: Callable[[uuid.UUID, str], uuid.UUID], namespace: bytes, name: str) -> bytes:

@@ -49,14 +49,13 @@ class NotedStatement(NamedTuple):
 class DryRun:
     """The statements that one dry run has noted. They all have the same circumstances."""
 
-    def __init__(self, env: EvalContext, *, may_note: bool, is_random_seeded: bool = False) -> None:
+    def __init__(self, env: EvalContext, *, may_note: bool) -> None:
         self._may_note = may_note
         self.statements: list[NotedStatement] = []
         self.circumstances: Circumstances | None = None
         self.functions: tuple[FunctionDesc, ...] = ()
         self._env = env
         self._semantics = env.semantics
-        self._is_random_seeded = is_random_seeded
         self._bytes = 0
         self._turns = 0
 
@@ -68,7 +67,7 @@ class DryRun:
         if found.output is not None or not may_run_as_set(found):
             raise NeedsRealRunError
         # A set computes all new rows first, and once more if it fails.
-        if found.plan.calls_volatile and (self._is_random_seeded or not found.only_inserts):
+        if found.plan.calls_volatile and (env.random.is_seeded or not found.only_inserts):
             raise NeedsRealRunError
         circumstances = Circumstances(
             self.functions, session_of(env).info.role_id, routines_of(env).trigger_depth

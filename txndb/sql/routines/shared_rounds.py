@@ -122,8 +122,7 @@ class SharedRounds(Generic[Item, Exit]):
         call_stack = self._call_stack
         context = call_stack.context
         waiting = call_stack.block.deferred.waiting
-        is_random_seeded = context.env.random != context.services.random
-        dry_run = DryRun(context.env, may_note=True, is_random_seeded=is_random_seeded)
+        dry_run = DryRun(context.env, may_note=True)
         ends: list[int] = []
         for item in window:
             before = self._save()

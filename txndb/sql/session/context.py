@@ -43,6 +43,7 @@ from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import SqlType
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
+from txndb.sql.types.random_draws import RandomDraws
 from txndb.sql.types.zones import session_zone
 
 
@@ -71,8 +72,7 @@ class SessionContext:
         settings.permit = self.identity.permit
         self.env = SessionEvalContext(
             clock_us=lambda: services.wall_us() - UNIX_EPOCH_US,
-            random=services.random,
-            random_bytes=services.random_bytes,
+            random=RandomDraws(services.random, services.random_bytes),
             names=CatalogNames(self.functions),
             process_id=info.backend_pid,
             user=info.user,

@@ -53,7 +53,7 @@ def end_statement(
     if mark is not None:
         if is_abandoned:
             mark.undo_in_memory()
-        if mark.owns_recording:
+        if mark.owns_recording or mark.random_values is not None:
             mark.release()
     if results and (stream := results[0].copy or results[0].rest) is not None:
         ending = _StreamEnding(context, source, params, spent_us)

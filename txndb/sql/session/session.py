@@ -120,7 +120,6 @@ class Session:
         self.starter = Starter(self.planner, self.transactions, self.guard)
         self.env = context.env
         """The context for parsing and formatting values, such as the time zone and object names."""
-        self._unseeded_random = context.env.random
         self.parameters = context.parameters
         """The parameters that are reported to the client, by display name."""
         self.inbox = context.inbox
@@ -169,7 +168,7 @@ class Session:
             self.prepared.by_statement
             or self.inbox.channels
             or context.info.slots
-            or self.env.random is not self._unseeded_random
+            or self.env.random.is_seeded
             or (context.info.temporary and self.temporary.has_objects)
             or (context.locks.advisory_lease is not None and context.locks.holds_session_locks)
             or (cursors and any(cursor.persisted for cursor in cursors.values()))

@@ -14,6 +14,7 @@ from typing import Final
 from txndb.exceptions import RetryError
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.context import SessionContext
+from txndb.sql.types.random_draws import Recording
 
 next_moment: Final = count(1).__next__
 """Returns rising numbers, which tell whether something has happened before or during a statement."""
@@ -23,7 +24,8 @@ class StatementMark:
     """The state of a session before a statement.
 
     `shortcut_plan` is given if the statement is tried in a shortcut, where it cannot take advisory locks. Until
-    `release`, the statement's next run may get the same values from sequences (rule Y12).
+    `release`, the statement's next run may get the same values from sequences (rule Y12), and after a shortcut it gets
+    the same random values.
     """
 
     __slots__ = (
@@ -34,6 +36,7 @@ class StatementMark:
         "_moment",
         "notice_position",
         "owns_recording",
+        "random_values",
     )
 
     def __init__(self, context: SessionContext, shortcut_plan: Plan | None = None) -> None:
@@ -45,6 +48,9 @@ class StatementMark:
         """How many sequence values had been recorded, or None if the statement's values are not repeated."""
         self.owns_recording = False
         """Whether this mark has begun to record sequence values, unlike one inside another statement."""
+        self.random_values: Recording | None = None
+        if shortcut_plan is not None and shortcut_plan.calls_volatile:
+            self.random_values = context.env.random.record()
         if shortcut_plan is None or shortcut_plan.has_effects:
             drawn_count = context.sequences.record()
             self.owns_recording = drawn_count is None
@@ -56,6 +62,8 @@ class StatementMark:
     def undo_in_memory(self) -> None:
         """Undo all that needs no request. That is enough for a shortcut."""
         self._context.notices.truncate(self.notice_position)
+        if self.random_values:
+            self._context.env.random.put_back(self.random_values)
         if self._drawn_count is not None:
             self._context.sequences.rewind(self._drawn_count)
             self._context.sequences.restore_current(self._current_values)
@@ -85,6 +93,9 @@ class StatementMark:
 
     def release(self) -> None:
         """Note that the statement will not run again."""
+        if self.random_values is not None:
+            self.random_values = None
+            self._context.env.random.stop_recording()
         if self.owns_recording:
             self.owns_recording = False
             self._context.sequences.stop_recording()

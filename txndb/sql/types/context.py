@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from txndb.exceptions import FeatureNotSupportedError, InternalError
 from txndb.primitives.datum import Datum
 from txndb.sql.types.postgres_versions import BY_MAJOR, POSTGRES_15, PostgresVersion
+from txndb.sql.types.random_draws import RandomDraws
 from txndb.sql.types.tid import Ctids
 from txndb.sql.types.zones import UTC, Zone
 
@@ -146,14 +147,6 @@ def _no_clock() -> int:
     raise InternalError("this evaluation context has no clock")
 
 
-def _no_random() -> float:
-    raise InternalError("this evaluation context has no source of randomness")
-
-
-def _no_random_bytes(count: int) -> bytes:
-    raise InternalError(f"this evaluation context has no source of randomness ({count} bytes asked)")
-
-
 @dataclass(slots=True, eq=False, kw_only=True)
 class EvalContext:
     """The session and transaction state that an expression can read. The executor sets the attributes."""
@@ -178,8 +171,7 @@ class EvalContext:
     txn_time_us: int | None = None
     statement_time_us: int | None = None
     clock_us: Callable[[], int] = _no_clock
-    random: Callable[[], float] = _no_random
-    random_bytes: Callable[[int], bytes] = _no_random_bytes
+    random: RandomDraws = field(default_factory=RandomDraws)
     last_uuid_ticks: int = 0
     """The time in the last result of uuidv7()."""
     names: Names | None = None

@@ -96,7 +96,7 @@ def _verifier(c: DdlContext, password: str | None) -> str:
             f"the server hashes a password with at most {COMPUTED_ITERATIONS_MAX} iterations",
             hint="Lower scram_iterations, or let the client hash the password, as psql's \\password does.",
         )
-    return str(given or Verifier.of(password, c.env.random_bytes(SALT_BYTES), iterations))
+    return str(given or Verifier.of(password, c.env.random.next_bytes(SALT_BYTES), iterations))
 
 
 def _with_options(c: DdlContext, role: RoleDesc, options: dict[str, Any]) -> RoleDesc:

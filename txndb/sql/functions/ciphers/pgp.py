@@ -155,17 +155,17 @@ def _with_line_ends(data: bytes, old: bytes, new: bytes) -> bytes:
 def _encrypt(context: EvalContext, data: bytes, kind: bytes, passphrase: str, options: PgpOptions) -> bytes:
     _check_passphrase(passphrase)
     cipher = options.s2k_cipher or options.cipher
-    specifier = _new_specifier(options, context.random_bytes)
+    specifier = _new_specifier(options, context.random.next_bytes)
     key = _derive_key(passphrase, specifier, KEY_BYTES[cipher])
     wrapped_key = b""
     if options.has_session_key:
-        session_key = context.random_bytes(KEY_BYTES[options.cipher])
+        session_key = context.random.next_bytes(KEY_BYTES[options.cipher])
         wrapped_key = apply_aes(bytes([options.cipher]) + session_key, key, "cfb", decrypts=False)
         key = session_key
     data = packet(packets.LITERAL, kind, bytes(5), data)  # It has neither a file's name nor a time.
     if options.compression and options.compression_level:
         data = _compress(data, options)
-    prefix = context.random_bytes(BLOCK_BYTES)
+    prefix = context.random.next_bytes(BLOCK_BYTES)
     prefix += prefix[-2:]
     check_room(len(data))
     data = b"".join((prefix, data, _HASH_HEADER, _hash(prefix, data, _HASH_HEADER)))

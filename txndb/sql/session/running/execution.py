@@ -191,6 +191,8 @@ class Execution:
                 if isinstance(error, ERRORS_WITHOUT_DATA) and not isinstance(error, LockTimeoutError):
                     raise
                 leave_shortcut(context, Shortcut.SET, error)
+            finally:
+                context.env.random.stop_recording()
             await self.undo(mark, savepoint)
             await txn.release_unused_locks(savepoint.locks)
             return None

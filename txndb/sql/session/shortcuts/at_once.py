@@ -165,11 +165,11 @@ class AtOnce:
             context.info.audited |= executable.plan.audited
         run = KeyedRun(chosen.by_key, values, context.env, block, block.txn, view)  # type: ignore[arg-type]
         notice_position = context.notices.position
-        if chosen.plan.has_effects:
+        if chosen.plan.has_effects or chosen.plan.calls_volatile:
             pending.mark = StatementMark(context, chosen.plan)
         outcome = without_pauses(context, run.call) if chosen.handles_large_values else run.call()
         if outcome is None:
-            if pending.mark is None:  # Without sequences, only a statement that goes on needs a mark.
+            if pending.mark is None:  # A statement that draws no values needs a mark only if it goes on.
                 pending.mark = StatementMark(context, chosen.plan)
                 pending.mark.notice_position = notice_position
             pending.keyed = KeyedExecution(context, chosen, run, pending.mark)
