@@ -61,7 +61,7 @@ from txndb.sql.session.session import Session
 from txndb.sql.session.statement_kinds import TRANSACTION_CONTROL
 from txndb.sql.session.transactions import UNNAMED
 from txndb.sql.types.core import RECORD, UNKNOWN, SqlType
-from txndb.sql.types.nested.records import type_of_record
+from txndb.sql.types.nested.records import Record, type_of_record
 from txndb.sql.types.representations import ValueKind
 from txndb.txn.api import ReadView
 
@@ -263,6 +263,7 @@ class CallStack:
     def convert(self, value: Datum, source: SqlType, target: DeclaredType) -> Datum:
         """Convert a value as an assignment to the target type does."""
         wanted = target.type
+        field_domain_ids: tuple[int, ...] = ()
         if value is None:
             if not target.domain_id:
                 return None
@@ -273,14 +274,19 @@ class CallStack:
             if wanted == RECORD:
                 return value
             source = type_of_record(value)
+            field_domain_ids = value.domain_ids if isinstance(value, Record) else ()
         elif wanted == RECORD:
             raise sql_error(
                 SqlState.DATATYPE_MISMATCH, "cannot assign non-composite value to a record variable"
             )
-        return self.converter(source, target)(value, self.context.env)
+        return self.converter(source, target, field_domain_ids)(value, self.context.env)
 
-    def converter(self, source: SqlType, target: DeclaredType) -> Convert:
-        return self.cached((source, target), lambda st: converter(st, source, target))
+    def converter(
+        self, source: SqlType, target: DeclaredType, field_domain_ids: tuple[int, ...] = ()
+    ) -> Convert:
+        return self.cached(
+            (source, target, field_domain_ids), lambda st: converter(st, source, target, field_domain_ids)
+        )
 
     def plan(self, source: Source) -> PlannedStatement:
         """Return a statement's plan, ready to run."""

@@ -23,12 +23,12 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import Call, Const, Expr, MakeArray, Param, walk
-from txndb.sql.plan.physical import ConstantRows, Plan, ProjectRows
+from txndb.sql.plan.physical import ConstantRows, OutputColumn, Plan, ProjectRows
 from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.routines.control_flow import Program
 from txndb.sql.types import EvalContext
 from txndb.sql.types.core import UNKNOWN, SqlType
-from txndb.sql.types.nested.records import class_of
+from txndb.sql.types.nested.records import Record, class_of
 from txndb.sql.types.representations import ValueKind
 
 Evaluator = Callable[[Row, Sequence[Datum], EvalContext], Row]
@@ -46,13 +46,17 @@ class PlannedStatement:
         self.is_volatile = found.plan.calls_volatile or found.plan.has_effects or found.plan.may_write
         self.search_path = info.search_path
         self.privileges_key = info.privileges_key
-        self.made = None if found.output is None else class_of([(c.name, c.type) for c in found.output])
+        self.made = None if found.output is None else _row_class(found.output)
         """The class of the result rows, or None if there is no result."""
         self.evaluate = _evaluator(found.plan)
         """A compiled function that replaces running the plan, if the statement is one expression that reads no table.
 
         It is called as `evaluate((), variables, env)` and returns `(value,)`. For other statements this is None.
         """
+
+
+def _row_class(output: Sequence[OutputColumn]) -> type[Record]:
+    return class_of([(c.name, c.type) for c in output], [c.domain_id for c in output])
 
 
 def _evaluator(plan: Plan) -> Evaluator | None:
@@ -134,7 +138,9 @@ def _names_slot(sql: pl.Sql, slot: int) -> bool:
     )
 
 
-def converter(st: BindContext, source: SqlType, target: DeclaredType) -> Convert:
+def converter(
+    st: BindContext, source: SqlType, target: DeclaredType, field_domain_ids: Sequence[int]
+) -> Convert:
     """Build an assignment conversion. Rows convert by field: missing fields are NULL and extra ones are dropped."""
     value: Expr = Param(source, 0)
     if source.fields and (wanted := fields_of(st.catalog, target.type)):
@@ -147,11 +153,13 @@ def converter(st: BindContext, source: SqlType, target: DeclaredType) -> Convert
             return MakeArray(target.type, items, tuple(name for name, _ in wanted))
 
         value = unless_null(value, reshaped)
+        fields = zip(field_domain_ids, source.fields, wanted, strict=False)
+        field_domain_ids = [id_ if old.oid == new.oid else 0 for id_, (_, old), (_, new) in fields]
     elif source.oid != UNKNOWN.oid:
         value = coerce_explicitly(st, value, target.type)
     else:
         value = Const(target.type, None)
-    tested = ExprBinder(st, Scope(), no_rows).in_domain(value, target.domain_id)
+    tested = ExprBinder(st, Scope(), no_rows).in_domain(value, target.domain_id, field_domain_ids)
     make: Evaluator = row_tuple(Codegen({}, 1), (tested,))
     if _calls_volatile_built_in(tested):
         make = partial(_in_real_run, make)

@@ -6,6 +6,7 @@ its client. All rows are read at OPEN. A locking clause locks each when it is fe
 
 from __future__ import annotations
 
+from itertools import repeat
 from sys import getsizeof
 from typing import cast
 
@@ -54,7 +55,10 @@ def open_cursor(frame: Activation, step: pl.Open) -> None:
 def cursor_over(frame: Activation, outcome: StatementOutcome, *, scroll: bool) -> Cursor:
     """Return a cursor without a name over the rows of a statement."""
     rows, made = outcome.result_set()
-    columns = column_infos(tuple(map(OutputColumn, made.names, made.types))) or ()
+    fields = zip(made.names, made.types, made.domain_ids or repeat(0), strict=False)
+    columns = (
+        column_infos(tuple(OutputColumn(name, type_, domain_id=id_) for name, type_, id_ in fields)) or ()
+    )
     new_account = frame.call_stack.context.result_account
     store = rows if isinstance(rows, RowStore) else RowStore(new_account())
     if store is not rows:
@@ -90,7 +94,8 @@ def row_class(cursor: Cursor) -> type[Record]:
         [
             (c.name, type_by_oid(c.type_oid).with_typmod(c.typmod).with_collation(c.collation))
             for c in cursor.columns
-        ]
+        ],
+        [c.domain_id for c in cursor.columns],
     )
 
 

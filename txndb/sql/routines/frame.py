@@ -273,7 +273,8 @@ class Activation:
             None
             if result.columns is None
             else class_of(
-                [(c.name, type_by_oid(c.type_oid).with_collation(c.collation)) for c in result.columns]
+                [(c.name, type_by_oid(c.type_oid).with_collation(c.collation)) for c in result.columns],
+                [c.domain_id for c in result.columns],
             )
         )
         return StatementOutcome(int(count) if count.isdigit() else len(result.rows), result.rows, made)
@@ -380,14 +381,27 @@ class Activation:
 
         A single row-typed target gets the whole row. Otherwise each target gets one column, in order.
         """
-        if row is None:
-            row = [None] * len(made.types)
         first = places[0]
         if len(places) == 1 and not first.field and self.declared[first.slot].type.kind == ValueKind.RECORD:
-            self.assign(first, made(row), RECORD)
+            self.assign(first, self._missing_row(first.slot, made) if row is None else made(row), RECORD)
             return
+        if row is None:
+            row = [None] * len(made.types)
         for at, place in enumerate(places):
             self.assign(place, *((row[at], made.types[at]) if at < len(row) else (None, UNKNOWN)))
+
+    def _missing_row(self, slot: int, made: type[Record]) -> Record:
+        """Return the NULLs that a row variable gets if there is no row, whatever the domains of its fields allow."""
+        rows = self.declared[slot].type
+
+        def find(st: BindContext) -> type[Record]:
+            use_type(st.catalog, rows.oid)
+            domain_ids = [field.domain_id for field in declared_fields(st.catalog, rows)]
+            return class_of(fields_of(st.catalog, rows), domain_ids)
+
+        if rows.category == "C":
+            made = self.call_stack.cached((rows, "missing row"), find)
+        return made([None] * len(made.types))
 
     def set_found(self, found: bool) -> None:
         """Set the variable FOUND."""

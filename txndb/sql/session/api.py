@@ -29,6 +29,8 @@ class ColumnInfo(msgspec.Struct, frozen=True):
     column_no: int = 0
     collation: Collation | None = None
     """The collation, for records that routines fetch from cursors. It is not sent to clients."""
+    domain_id: int = 0
+    """Likewise, the domain of the column's values, or 0."""
 
 
 class Notice(msgspec.Struct, frozen=True):
@@ -146,6 +148,7 @@ def column_infos(output: tuple[OutputColumn, ...] | None) -> tuple[ColumnInfo, .
             table_oid=column.table_id,
             column_no=column.position,
             collation=column.type.collation,
+            domain_id=column.domain_id,
         )
         for column in output
     )

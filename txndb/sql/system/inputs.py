@@ -17,10 +17,11 @@ from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.catalog.virtual import CatalogContext, session_of
 from txndb.sql.executor.codegen import Codegen, row_tuple
+from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.functions.definition import CatalogFunction, Types, added, with_types
 from txndb.sql.functions.json_records import populated
 from txndb.sql.parse.parser import parse_type_name
-from txndb.sql.plan.expr import Param
+from txndb.sql.plan.expr import Param, is_volatile
 from txndb.sql.types import EvalContext, parse_text
 from txndb.sql.types.core import (
     ANYELEMENT,
@@ -73,8 +74,11 @@ def _check_domains(env: EvalContext, value: Datum, type_: SqlType, domain_id: in
             raise FeatureNotSupportedError(
                 "input cannot be tested against a domain that calls a user-defined function"
             )
-        derived[key] = row_tuple(Codegen({}, 1), (checked,))
-    derived[key]((), (value,), env)
+        derived[key] = row_tuple(Codegen({}, 1), (checked,)), is_volatile(checked)
+    check, has_effects = derived[key]
+    if has_effects:
+        routines_of(env).call_stack.require_real_run()
+    check((), (value,), env)
 
 
 def _error_of(env: EvalContext, read: Callable[[], Datum], type_: SqlType, domain_id: int) -> SqlError | None:

@@ -9,7 +9,7 @@ or assigned to the domain.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from txndb.exceptions import sql_error
@@ -68,22 +68,35 @@ def bind_check(
     return transform(condition, lambda e: value if isinstance(e, Col) and e.id == column.id else None)
 
 
-def constrained(st: BindContext, value: Expr, domain_id: int, binder: Callable[[Scope], BindsExprs]) -> Expr:
-    """Wrap a value in domain checks. `domain_id` applies to the value or to its array elements, and the fields of a row
-    value are checked against their own domains."""
+def constrained(
+    st: BindContext,
+    value: Expr,
+    domain_id: int,
+    binder: Callable[[Scope], BindsExprs],
+    field_domain_ids: Sequence[int] = (),
+) -> Expr:
+    """Wrap a value in domain checks. `domain_id` applies to the value or to its array elements.
+
+    The fields of a row value are checked against their own domains, unless `field_domain_ids` says that they have those
+    already. Such a field may be NULL against its domain, because an outer join or a query has found no row.
+    """
     if not domain_id and value.type.oid < ROW_TYPES:
         return value
     domain = st.catalog.by_id(domain_id) if domain_id else None
     element = element_of(value.type)
     if isinstance(domain, TypeDesc) and (element is None or base_type(domain).element):
-        return checked(st, constrained(st, value, domain.domain_id, binder), domain, binder)
+        return checked(st, constrained(st, value, domain.domain_id, binder, field_domain_ids), domain, binder)
     operand = Operand(element or value.type)
     if element is not None:
         test = constrained(st, operand, domain_id, binder)
         return value if test is operand else CheckElements(value.type, value, test)
     fields = zip(all_fields(st, operand), attributes_of(st.catalog, value.type.oid), strict=True)
+    known = dict(enumerate(field_domain_ids))
     tests = [
-        test for (_, field), c in fields if (test := constrained(st, field, c.domain_id, binder)) is not field
+        test
+        for at, ((_, field), column) in enumerate(fields)
+        if not (column.domain_id and column.domain_id == known.get(at))
+        and (test := constrained(st, field, column.domain_id, binder)) is not field
     ]
     if not tests:
         return value
@@ -92,8 +105,7 @@ def constrained(st: BindContext, value: Expr, domain_id: int, binder: Callable[[
 
 def meets(st: BindContext, value: Expr, domain_id: int, binder: Callable[[Scope], BindsExprs]) -> Expr:
     """Return a condition that is false, instead of an error, for a value that violates a domain's own constraints."""
-    domain = st.catalog.by_id(domain_id) if domain_id else None
-    if not isinstance(domain, TypeDesc) or base_type(domain).oid != value.type.oid:
+    if (domain := _own_domain(st, value, domain_id)) is None:
         return Const(BOOL, True)
     tests = [meets(st, value, domain.domain_id, binder)]
     if domain.not_null:
@@ -104,6 +116,19 @@ def meets(st: BindContext, value: Expr, domain_id: int, binder: Callable[[Scope]
         )
         tests.append(IsTest(BOOL, condition, "FALSE", True))
     return And(BOOL, tuple(tests)) if tests[1:] else tests[0]
+
+
+def _own_domain(st: BindContext, value: Expr, domain_id: int) -> TypeDesc | None:
+    """Return the domain if it constrains the value itself, and not its elements."""
+    domain = st.catalog.by_id(domain_id) if domain_id else None
+    return domain if isinstance(domain, TypeDesc) and base_type(domain).oid == value.type.oid else None
+
+
+def domain_of_elements(st: BindContext, value: Expr, domain_id: int) -> int:
+    """Return the id of the domain that `meets` leaves untested, or 0."""
+    while (domain := _own_domain(st, value, domain_id)) is not None:
+        domain_id = domain.domain_id
+    return domain_id
 
 
 def _first(value: Datum, *_: Datum) -> Datum:

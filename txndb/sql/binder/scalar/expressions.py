@@ -357,10 +357,14 @@ class ExprBinder:
         old = self.bind(root_of(node.target))
         return with_part(self, node.target, old, partial(coerce_explicitly, self.st, self.bind(node.value)))
 
-    def in_domain(self, value: Expr, domain_id: int) -> Expr:
+    def in_domain(self, value: Expr, domain_id: int, field_domain_ids: Sequence[int] = ()) -> Expr:
         """Wrap a value in the checks of a domain, and of the domains of its fields."""
         return constrained(
-            self.st, value, domain_id, lambda scope: ExprBinder(self.st, scope, self.bind_query)
+            self.st,
+            value,
+            domain_id,
+            lambda scope: ExprBinder(self.st, scope, self.bind_query),
+            field_domain_ids,
         )
 
     def meets_domain(self, value: Expr, domain_id: int) -> Expr:

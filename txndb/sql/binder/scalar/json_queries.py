@@ -16,6 +16,7 @@ from txndb.exceptions import SqlError, sql_error
 from txndb.exceptions.sqlstate import SqlState
 from txndb.sql.binder.scalar.coerce import coerce
 from txndb.sql.binder.scalar.corrections import as_defined
+from txndb.sql.binder.scalar.domains import domain_of_elements
 from txndb.sql.binder.scalar.json_syntax import (
     Clauses,
     Target,
@@ -155,13 +156,16 @@ def with_behaviors(
     """Return the final result of a function, from the outcome and the value that evaluating it gives."""
     behaviors = {event: _behavior(binder, function, clauses.get(event)) for event in _EVENTS}
     whens: list[tuple[Expr, Expr]] = [
-        (Call(BOOL, "=", (outcome, Const(INT4, _EVENTS[event])), eq), behavior)
+        (Call(BOOL, "=", (outcome, Const(INT4, _EVENTS[event])), eq), binder.in_domain(behavior, domain_id))
         for event, behavior in behaviors.items()
         if behavior != Const(function.result, None)
     ]
     if domain_id and not function.raises_on_error:
-        whens.append((Not(BOOL, binder.meets_domain(value, domain_id)), behaviors["ON ERROR"]))
-    return binder.in_domain(Case(value.type, tuple(whens), value) if whens else value, domain_id)
+        on_error = binder.in_domain(behaviors["ON ERROR"], domain_id)
+        whens.append((Not(BOOL, binder.meets_domain(value, domain_id)), on_error))
+        domain_id = domain_of_elements(binder.st, value, domain_id)
+    checked = binder.in_domain(value, domain_id)
+    return Case(value.type, tuple(whens), checked) if whens else checked
 
 
 def _bind_path(binder: BindsExprs, node: ast.Expr) -> Expr:

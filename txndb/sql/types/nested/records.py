@@ -23,6 +23,8 @@ class Record(tuple[Datum, ...]):
     __slots__ = ()
     types: ClassVar[tuple[SqlType, ...]] = ()
     names: ClassVar[tuple[str, ...]] = ()
+    domain_ids: ClassVar[tuple[int, ...]] = ()
+    """For a row of a routine's query, the domain that each column has, or 0. It is empty if none has one."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _record, (type(self).types, tuple(self), type(self).names)
@@ -34,9 +36,13 @@ def _record(types: tuple[SqlType, ...], values: tuple[Datum, ...], names: tuple[
 
 
 @lru_cache(maxsize=1024)
-def record_class(types: tuple[SqlType, ...], names: tuple[str, ...] = ()) -> type[Record]:
+def record_class(
+    types: tuple[SqlType, ...], names: tuple[str, ...] = (), domain_ids: tuple[int, ...] = ()
+) -> type[Record]:
     """Return the (cached) `Record` subclass for rows with these field types and, optionally, field names."""
-    return type("Record", (Record,), {"__slots__": (), "types": types, "names": names})
+    return type(
+        "Record", (Record,), {"__slots__": (), "types": types, "names": names, "domain_ids": domain_ids}
+    )
 
 
 def field_names(value: tuple[Datum, ...]) -> tuple[str, ...]:
@@ -67,9 +73,10 @@ def check_similar(a: tuple[Datum, ...], b: tuple[Datum, ...]) -> None:
         )
 
 
-def class_of(fields: Sequence[tuple[str, SqlType]]) -> type[Record]:
+def class_of(fields: Sequence[tuple[str, SqlType]], domain_ids: Sequence[int] = ()) -> type[Record]:
     """Return the `Record` subclass for rows whose fields are these (name, type) pairs."""
-    return record_class(tuple(type_ for _, type_ in fields), tuple(name for name, _ in fields))
+    types, names = tuple(type_ for _, type_ in fields), tuple(name for name, _ in fields)
+    return record_class(types, names, tuple(domain_ids)) if any(domain_ids) else record_class(types, names)
 
 
 def type_of_record(value: tuple[Datum, ...]) -> SqlType:
