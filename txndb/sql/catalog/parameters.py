@@ -97,20 +97,24 @@ class Parameter(msgspec.Struct, frozen=True):
         if self.type == "integer" and abs(number) > 2**31 - 1:
             raise self.invalid(text, "Value exceeds integer range.")
         number = round(number) if self.type == "integer" else number
-        normal = str(number) if self.type == "integer" else f"{number:g}"
+        shown = str(number) if self.type == "integer" else f"{number:g}"
         (low, high) = self.values
         if not float(low) <= number <= float(high):
-            amount = f"{normal} {self.unit}".rstrip()
+            amount = f"{shown} {self.unit}".rstrip()
             message = f'{amount} is outside the valid range for parameter "{self.name}" ({low} .. {high})'
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message)
-        return normal
+        return shown if float(shown) == number else repr(number)
+
+    def rounded(self, value: str) -> str:
+        """Format a value in normal form as pg_settings does, in the base unit. A real number has six digits."""
+        return f"{float(value):g}" if self.type == "real" else value
 
     def show(self, value: str) -> str:
         """Format a value in normal form as SHOW does, with the largest unit that leaves a whole number."""
         for unit, size in reversed(_UNITS[self.unit].items()):
             if float(value) > 0 and (amount := round(float(value) / size, 9)).is_integer():
                 return f"{int(amount)}{unit}"
-        return value
+        return self.rounded(value)
 
 
 def _read(file: str) -> dict[str, Parameter]:

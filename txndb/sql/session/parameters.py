@@ -74,8 +74,8 @@ class FunctionParameters:
         """Return a parameter's value and the value that RESET would give it, both in the base unit."""
         settings = self._context.settings
         parameter = SETTINGS[name]
-        value = settings.get(name) if parameter.unit else self.show(name)
-        return value, settings.defaults.get(name, parameter.default)
+        value = parameter.rounded(settings.get(name)) if parameter.unit else self.show(name)
+        return value, parameter.rounded(settings.defaults.get(name, parameter.default))
 
     def set_config(self, name: str, value: str | None, local: bool) -> str:
         """Run SET or SET LOCAL. SET LOCAL lasts for the transaction block, and has no lasting effect outside one."""
