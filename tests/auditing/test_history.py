@@ -41,6 +41,20 @@ def code_of(connection, statement, *parameters):
     return raised.value.sqlstate
 
 
+def test_view_keeps_the_old_and_the_new_row_whole(cluster):
+    connection = cluster.connect(1, autocommit=True)
+    connection.execute("CREATE TABLE t (id int PRIMARY KEY, net int)")
+    connection.execute("CREATE TABLE since AS SELECT clock_timestamp() AS time")
+    connection.execute("INSERT INTO t VALUES (1, 10)")
+    query = (
+        "SELECT operation, old_row IS NULL AS is_new, (new_row).net FROM since, txndb_history(NULL::t, time)"
+    )
+    connection.execute(f"CREATE VIEW changes AS {query}")
+    ((definition,),) = connection.execute("SELECT pg_get_viewdef('changes')")
+    for statement in ("TABLE changes", definition):
+        assert connection.execute(statement).fetchall() == [("INSERT", True, 10)]
+
+
 @pytest.mark.parametrize("kind", TABLES)
 def test_replaying_the_changes_gives_the_table_of_each_time(cluster, kind):
     writer, reader = (cluster.connect(node, autocommit=True) for node in (1, 2))

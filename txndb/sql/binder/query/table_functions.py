@@ -104,7 +104,9 @@ def _bind_functions(
     if defined is None or not parts[0].is_defined:
         # A function with several result columns keeps a row in one of them whole.
         are_whole = [len(part.results) > 1 for part in parts for _ in part.results]
-        plan, names = spread_rows(st, plan, names, {column.id for column in compress(columns, are_whole)})
+        whole_ids = {column.id for column in compress(columns, are_whole)}
+        types = [TEXT if column.id in whole_ids else column.type for column in plan.columns]
+        plan, names = spread_rows(st, plan, names, whole_ids)
     return _in_domains(exprs, plan, item.definitions), names, alias, [TEXT] * len(names) if defined else types
 
 
