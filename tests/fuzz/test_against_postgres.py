@@ -12,6 +12,7 @@ import pytest
 
 from tests.fuzz.differential.children import ChildrenTrial
 from tests.fuzz.differential.crossing import CrossingTrial
+from tests.fuzz.differential.effects import EffectTrial
 from tests.fuzz.differential.exchanges import ExchangeTrial
 from tests.fuzz.differential.graphs import GraphTrial
 from tests.fuzz.differential.homes import AWAY, CHILDREN, MOVED, REGIONAL, Homes
@@ -118,6 +119,17 @@ def test_loops_triggers_policies_and_nested_subqueries_match_postgresql(postgres
             if difference := RoutineTrial(servers, seed, counts).run():
                 pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)
     assert counts[FAILED] + counts[EXCLUDED] < counts[SAME] / 10, counts
+
+
+@pytest.mark.fuzz
+@pytest.mark.process
+def test_notices_sequences_and_locks_match_postgresql_with_and_without_shortcuts(postgres_url: str) -> None:
+    counts: Counter[str] = Counter()
+    with closing(servers_by_seed(postgres_url, seeds(2))) as trials:
+        for seed, servers in trials:
+            if difference := EffectTrial(servers, seed, counts).run():
+                pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)
+    assert counts[FAILED] + counts[EXCLUDED] < counts[SAME] / 50, counts
 
 
 def test_fuzzer_renders_constants_as_sql_literals_or_as_bind_parameters() -> None:
