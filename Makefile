@@ -27,12 +27,12 @@ LEDGER_ARGS ?=
 # These paths narrow `make test-slow` and `make frozen`, and this number chooses a share for `make test-long`.
 TESTS ?=
 SHARE ?=
-RECORDS ?= changed
 # A third worker pays off on two cores only for tests that mostly wait for real processes.
 WORKERS ?= 2
 PYTEST_ARGS ?= -n $(WORKERS) --dist worksteal --durations=10
 # With STRICT_SKIPS=1, as in the gate, an unexpected skip fails the run.
-PYTEST := $(BIN)/python -m pytest $(if $(STRICT_SKIPS),--strict-skips)
+# With RECORDS=changed, as in the gate, the tests also compare PostgreSQL's changed records with a server.
+PYTEST := $(BIN)/python -m pytest $(if $(STRICT_SKIPS),--strict-skips) $(if $(RECORDS),--postgres=$(RECORDS))
 # Collecting the whole suite takes each worker ten seconds, so a target with few tests names their files.
 files_marked = $(shell grep -rlE --include='test_*.py' 'mark\.$(1)\b' tests | sort)
 # The suite starts many processes: without bytecode each spends a second of processor time on compiling what it imports.
@@ -79,11 +79,10 @@ test-aged: $(STAMP)
 	$(PYTEST) --aged tests/sql --tier quick -m 'not process' $(PYTEST_ARGS)
 
 test-records: $(STAMP)
-	$(PYTEST) -q -m 'recorded and not live_postgres' --postgres=$(RECORDS)
+	$(PYTEST) -m recorded --postgres=check $(PYTEST_ARGS)
 
 # This runs what `.ci/run` leaves out.
-release-check: test-long
-	$(MAKE) test-records RECORDS=check
+release-check: test-long test-records
 	$(MAKE) fuzz EXAMPLES=30 FUZZ_ARGS="--hypothesis-seed=1 -n 2 --dist worksteal"
 	$(MAKE) sim SIM_ARGS="--seeds 31-100 --seconds 4 --jobs 2"
 

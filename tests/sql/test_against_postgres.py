@@ -125,7 +125,7 @@ def _cases(files: Iterable[Path], *, is_golden: bool) -> Iterator[object]:
 @pytest.mark.quick
 @pytest.mark.parametrize(("path", "name"), list(_cases(FILES, is_golden=False)))
 def test_statements_match_postgres_in_one_mode(path, name, postgres_records, postgres_mode, request):
-    if postgres_mode is Mode.READ:  # The test of all modes checks or rewrites the same record.
+    if postgres_mode.runs_txndb:  # The test of all modes checks or rewrites the same record.
         mode = _quick_mode(name, SECTIONS[path][name])
         _compare(path, name, (mode,), "", postgres_records, postgres_mode, request)
 
@@ -137,7 +137,7 @@ def test_statements_match_postgres_in_all_modes(path, name, postgres_records, po
 
 @pytest.mark.parametrize(("path", "name"), list(_cases(FILES_WITH_STATEMENTS_BY_KEY, is_golden=False)))
 def test_statements_match_postgres_without_shortcuts(path, name, postgres_records, postgres_mode, request):
-    if postgres_mode is Mode.READ:
+    if postgres_mode.runs_txndb:
         _compare(path, name, wire.MODES, WITHOUT_SHORTCUTS, postgres_records, postgres_mode, request)
 
 
@@ -153,7 +153,7 @@ def _compare(
     statements = SECTIONS[path][name]
     record_name = re.sub(r"\W+", "_", name.lower())
     expected = recorded_section(postgres_records, f"{path.stem}/{record_name}", statements)
-    if postgres_mode is not Mode.READ:
+    if not postgres_mode.runs_txndb:
         return  # This mode only checks or rewrites the record.
     node_fixture = "spilling_node_url" if path.stem == "spilling_writes" else "node_url"
     url = request.getfixturevalue(node_fixture)

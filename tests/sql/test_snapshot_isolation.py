@@ -7,7 +7,6 @@ import itertools
 import psycopg
 import pytest
 
-from tests.support.postgres.records import Mode
 from tests.support.postgres.reference import empty_database
 from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.exceptions import RetryError
@@ -121,7 +120,7 @@ def test_statement_after_a_concurrent_change_behaves_as_in_postgres(number, post
         lambda url: ask_postgres(url, change),
         setup=(SCHEMA, ROWS, change),
     )
-    if postgres_mode is not Mode.READ:
+    if not postgres_mode.runs_txndb:
         return
 
     async def scenario():

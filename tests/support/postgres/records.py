@@ -37,6 +37,11 @@ class Mode(StrEnum):
     RECORD = "record"
     """Run each query on a live PostgreSQL server, and overwrite the recorded files with the results."""
 
+    @property
+    def runs_txndb(self) -> bool:
+        """Whether a costly test must go on after it has read its record. The other modes concern only the records."""
+        return self in (Mode.READ, Mode.CHANGED)
+
 
 @cache
 def unchanged_files(directory: Path, commit: str) -> frozenset[Path]:
