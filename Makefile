@@ -29,7 +29,8 @@ TESTS ?=
 SHARE ?=
 # A third worker pays off on two cores only for tests that mostly wait for real processes.
 WORKERS ?= 2
-PYTEST_ARGS ?= -n $(WORKERS) --dist worksteal --durations=10
+PYTEST_ARGS ?=
+RUN_ARGS = -n $(WORKERS) --dist worksteal --durations=10 $(PYTEST_ARGS)
 # With STRICT_SKIPS=1, as in the gate, an unexpected skip fails the run.
 # With RECORDS=changed, as in the gate, the tests also compare PostgreSQL's changed records with a server.
 PYTEST := $(BIN)/python -m pytest $(if $(STRICT_SKIPS),--strict-skips) $(if $(RECORDS),--postgres=$(RECORDS))
@@ -60,31 +61,31 @@ docs: $(STAMP)
 	$(BIN)/mkdocs build --strict
 
 test: $(STAMP)
-	$(PYTEST) --tier quick $(PYTEST_ARGS)
+	$(PYTEST) --tier quick $(RUN_ARGS)
 
 test-slow: $(STAMP)
-	$(PYTEST) --tier slow -m 'not alone' $(PYTEST_ARGS) $(TESTS)
+	$(PYTEST) --tier slow -m 'not alone' $(RUN_ARGS) $(TESTS)
 
 # These tests load the machine, so no other worker runs beside them.
 test-alone: $(STAMP)
-	$(PYTEST) -m alone $(PYTEST_ARGS) -n 0 $(call files_marked,alone)
+	$(PYTEST) -m alone $(RUN_ARGS) -n 0 $(call files_marked,alone)
 
 test-long: $(STAMP)
-	$(PYTEST) --tier long $(if $(SHARE),--share $(SHARE)) $(PYTEST_ARGS) $(call files_marked,long)
+	$(PYTEST) --tier long $(if $(SHARE),--share $(SHARE)) $(RUN_ARGS) $(call files_marked,long)
 
 test-all: test test-slow test-alone
 
 # `--aged` does not reach the nodes that run in processes of their own.
 test-aged: $(STAMP)
-	$(PYTEST) --aged tests/sql --tier quick -m 'not process' $(PYTEST_ARGS)
+	$(PYTEST) --aged tests/sql --tier quick -m 'not process' $(RUN_ARGS)
 
 test-records: $(STAMP)
-	$(PYTEST) -m recorded --postgres=check $(PYTEST_ARGS)
+	$(PYTEST) -m recorded --postgres=check $(RUN_ARGS)
 
 # This runs what `.ci/run` leaves out.
-release-check: test-long test-records
-	$(MAKE) fuzz EXAMPLES=30 FUZZ_ARGS="--hypothesis-seed=1 -n 2 --dist worksteal"
-	$(MAKE) sim SIM_ARGS="--seeds 31-100 --seconds 4 --jobs 2"
+release-check: $(STAMP)
+	$(MAKE) -k test-long test-records fuzz sim EXAMPLES=30 FUZZ_ARGS="--hypothesis-seed=1 -n 2 --dist worksteal" \
+		SIM_ARGS="--seeds 31-100 --seconds 4 --jobs 2"
 
 # Records that the run has not rewritten belong to no test any more.
 records: $(STAMP)

@@ -14,11 +14,23 @@ table=()
 has_failed=false
 running=""
 trap 'print_table; rm -rf "$work"' EXIT
-trap '[ -z "$running" ] || kill "$running"; wait; exit 130' INT TERM HUP
+trap interrupt INT TERM HUP
 
-tree_id() {
-  local -x GIT_INDEX_FILE=$work/index
-  git add --all && git write-tree
+interrupt() {
+  if [ -n "$running" ]; then
+    kill -INT "$running"
+    add_row "$name" interrupted 0 0
+  fi
+  wait
+  exit 130
+}
+
+# Sets `tree`. If Git fails, the run ends, because a pass must not be remembered for an unknown tree.
+identify_tree() {
+  local -x GIT_INDEX_FILE=$work/index GIT_OBJECT_DIRECTORY=$work/objects
+  mkdir -p "$GIT_OBJECT_DIRECTORY"
+  git add --all
+  tree=$(git write-tree)
 }
 
 # The arguments are a stage's name, its result, and its elapsed and processor seconds.
@@ -36,60 +48,71 @@ print_table() {
 
 # Runs a command under a name, whether or not it has passed before, and sets `result`.
 run_stage() {
-  local name=$1 status=0 elapsed_s user_s system_s TIMEFORMAT='%0R %0U %0S'
+  local name=$1 status=124 elapsed_s=0 user_s=0 system_s=0 TIMEFORMAT='%0R %0U %0S'
   local limit_s=$((RUN_S_MAX - SECONDS < STAGE_S_MAX ? RUN_S_MAX - SECONDS : STAGE_S_MAX))
-  shift
-  if ((limit_s <= 0)); then
-    result="FAILED: no time was left"
-    has_failed=true
-    add_row "$name" "$result" 0 0
-    return
+  if ((limit_s > 0)); then
+    printf '\n== %s\n' "$name"
+    # The shell handles a signal at once only while it waits for a background command. `timeout` passes SIGINT on to
+    # all processes of the stage, so that tests stop their servers. It also gets one if this shell is killed.
+    setpriv --pdeathsig INT timeout --signal=INT --kill-after=30 "$limit_s" "${@:2}" &
+    running=$!
+    status=0
+    { time wait "$running" || status=$?; } 2>"$work/times"
+    running=""
+    read -r elapsed_s user_s system_s < <(tail -n 1 "$work/times")
   fi
-  printf '\n== %s\n' "$name"
-  # The shell handles a signal at once only while it waits for a background command.
-  timeout --foreground --kill-after=30 "$limit_s" "$@" &
-  running=$!
-  { time wait "$running" || status=$?; } 2>"$work/times"
-  running=""
-  read -r elapsed_s user_s system_s < <(tail -n 1 "$work/times")
-  case $status in
-    0) result=passed ;;
-    124) result="FAILED: stopped at the time limit" ;;
-    *) result=FAILED ;;
-  esac
-  [ "$result" = passed ] || has_failed=true
+  if ((status == 0)); then
+    result=passed
+  elif ((status != 124)); then
+    result=FAILED
+  elif ((limit_s == STAGE_S_MAX)); then
+    result="FAILED: stopped at the time limit"
+  else
+    result="${without_time:-FAILED}: no time was left"
+  fi
+  [[ $result != FAILED* ]] || has_failed=true
   local remark=""
   ((elapsed_s <= STAGE_S_GOAL)) || remark=" (over ten minutes)"
   add_row "$name" "$result$remark" "$elapsed_s" $((user_s + system_s))
 }
 
-pass_file() {
-  echo "$PASSES/$(tree_id)-$(echo "$*" | git hash-object --stdin)"
+# Sets `pass` to the file that stands for a pass of this stage on the tree as it is now.
+name_pass() {
+  identify_tree
+  pass=$PASSES/$tree-$(echo "$*" | git hash-object --stdin)
 }
 
 # Runs a command under a name, unless it has passed on this tree. A pass counts only if the tree has not changed since.
 stage() {
-  local pass
-  pass=$(pass_file "$@")
+  name_pass "$@"
+  local pass_before=$pass
   if [ -e "$pass" ]; then
     add_row "$1" "passed earlier" 0 0
     return
   fi
   run_stage "$@"
-  if [ "$result" = passed ] && [ "$pass" = "$(pass_file "$@")" ]; then
+  name_pass "$@"
+  if [ "$result" = passed ] && [ "$pass" = "$pass_before" ]; then
     mkdir -p "$PASSES"
     touch "$pass"
   fi
 }
 
 stage_if_time_is_left() {
-  if ((RUN_S_MAX - SECONDS >= STAGE_S_GOAL * 3 / 2)) || [ -e "$(pass_file "$@")" ]; then
+  local without_time="left out"
+  name_pass "$@"
+  if ((RUN_S_MAX - SECONDS >= STAGE_S_GOAL * 3 / 2)) || [ -e "$pass" ]; then
     stage "$@"
   else
-    add_row "$1" "not run: no time was left" 0 0
+    add_row "$1" "$without_time: no time was left" 0 0
   fi
 }
 
 end_run() {
+  identify_tree
+  [ "$tree" = "$first_tree" ] || table+=("The tree has changed during the run, so these results are not all for it.")
   if "$has_failed"; then exit 1; fi
 }
+
+identify_tree
+first_tree=$tree

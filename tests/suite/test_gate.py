@@ -11,11 +11,11 @@ import pytest
 
 from tests.support.skips import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("timeout"), reason="it needs coreutils")]
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("setpriv"), reason="it needs util-linux")]
 
 FIRST = "stage first bash -c 'echo ran first'"
 LAST = "stage last bash -c 'echo ran last'"
-HANGING = "stage middle bash -c 'echo ran middle; test -e ../go || exec sleep 200'"
+HANGING = "stage middle bash -c 'echo ran middle; test -e ../go || sleep 200 | cat'"
 
 
 @pytest.fixture
@@ -50,7 +50,9 @@ def test_failure_hides_no_later_stage_and_is_not_remembered(clone):
 
 
 @pytest.mark.parametrize(
-    ("kill", "number"), [(os.killpg, signal.SIGKILL), (os.kill, signal.SIGTERM)], ids=["group", "script"]
+    ("kill", "number"),
+    [(os.killpg, signal.SIGKILL), (os.kill, signal.SIGKILL), (os.kill, signal.SIGTERM)],
+    ids=["group", "script", "termination"],
 )
 def test_killed_run_goes_on_where_it_stopped(clone, kill, number):
     with start(clone, FIRST, HANGING, LAST) as gate:
@@ -80,6 +82,12 @@ def test_pass_is_not_remembered_if_the_tree_changed_during_the_stage(clone):
     assert run(clone, editing)[1] == ["first"]
 
 
+def test_run_ends_if_git_cannot_identify_the_tree(clone):
+    subprocess.run(["git", "init", "--quiet", clone / "repository without a commit"], check=True)
+    status, ran, _ = run(clone, FIRST)
+    assert status != 0 and ran == []
+
+
 def test_hanging_stage_is_stopped(clone):
     status, _, results = run(clone, "STAGE_S_MAX=1", HANGING, "STAGE_S_MAX=200", LAST)
     assert (status, results) == (1, {"middle": "FAILED: stopped at the time limit", "last": "passed"})
@@ -87,7 +95,9 @@ def test_hanging_stage_is_stopped(clone):
 
 def test_lack_of_time_fails_a_fixed_stage_but_only_skips_the_share(clone):
     share = "stage_if_time_is_left share bash -c 'echo ran share'"
-    assert run(clone, "SECONDS=$((75 * 60))", share) == (0, [], {"share": "not run: no time was left"})
+    assert run(clone, "SECONDS=$((75 * 60))", share) == (0, [], {"share": "left out: no time was left"})
+    stopped = run(clone, "RUN_S_MAX=$((SECONDS + 1)) STAGE_S_GOAL=0", "stage_if_time_is_left share sleep 200")
+    assert stopped[0] == 0 and stopped[2]["share"].startswith("left out: no time was left")
     assert run(clone, "SECONDS=$((88 * 60))", LAST) == (1, [], {"last": "FAILED: no time was left"})
     assert run(clone, "SECONDS=$((64 * 60))", share) == (0, ["share"], {"share": "passed"})
 

@@ -20,7 +20,7 @@ class Tier(StrEnum):
     LONG = "long"
 
 
-NEVER_QUICK = {"fuzz", "alone", "live_postgres", "old_releases"}
+SLOW_BY_DEFAULT = {"fuzz", "alone", "live_postgres", "old_releases"}
 SHARE_COUNT = 4
 COLLECTED = pytest.StashKey[list[pytest.Item]]()
 """All collected tests, including those that the options deselect."""
@@ -28,13 +28,13 @@ COLLECTED = pytest.StashKey[list[pytest.Item]]()
 
 def tier_of(item: pytest.Item) -> Tier:
     """Return the tier that the function's mark names, or else the module's. A test without either is quick."""
-    markers = list(item.iter_markers())
-    for marker in markers:
-        if marker.name == Tier.LONG and not marker.kwargs.get("reason"):
+    if long := item.get_closest_marker(Tier.LONG):
+        if not long.kwargs.get("reason"):
             raise pytest.UsageError(f"{item.nodeid} is marked as long without a reason")
-        if marker.name in tuple(Tier):
-            return Tier(marker.name)
-    return Tier.SLOW if any(marker.name in NEVER_QUICK for marker in markers) else Tier.QUICK
+        return Tier.LONG
+    names = [marker.name for marker in item.iter_markers()]
+    default = Tier.QUICK if SLOW_BY_DEFAULT.isdisjoint(names) else Tier.SLOW
+    return next((Tier(name) for name in names if name in (Tier.QUICK, Tier.SLOW)), default)
 
 
 def is_selected(item: pytest.Item, tier: Tier | None, share: int | None) -> bool:
