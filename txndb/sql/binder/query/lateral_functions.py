@@ -1,17 +1,21 @@
-"""Keeps a volatile function in FROM from running for each row of an item to which its results are joined.
+"""Keeps a volatile function in FROM from running for each row of another function, to which its results are joined.
 
     FROM batches b, unnest(b.tasks) t, send(b.messages) m WHERE t.place = m.place
-    => FROM batches b, send(b.messages) m, unnest(b.tasks) t WHERE t.place = m.place
+    => FROM batches b, send(b.messages) m, unnest(b.tasks) t
+       WHERE EXISTS (SELECT FROM unnest(b.tasks)) AND t.place = m.place
 
 The function sends a batch's messages once, and not once for each task. PostgreSQL chooses that order for such an
-equality, and applications rely on it. The function stays behind all other items, because a join with one of those may
-remove rows for which it must not run.
+equality, and applications rely on it. The function must not run for further batches. So it passes no table, and no
+function whose rows another condition restricts.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
+from txndb.sql.binder.scope import BindContext
 from txndb.sql.plan.expr import Call, Expr, columns_of, conjuncts
 from txndb.sql.plan.logical import (
     Apply,
@@ -19,23 +23,26 @@ from txndb.sql.plan.logical import (
     Filter,
     FunctionScan,
     Join,
-    JoinKind,
     Logical,
     Project,
     is_volatile_plan,
 )
+from txndb.sql.types.core import BOOL
 
 
-def with_functions_placed(plan: Logical, conditions: Sequence[Expr] = ()) -> Logical:
+def with_functions_placed(st: BindContext, plan: Logical, conditions: Sequence[Expr] = ()) -> Logical:
     """Move the functions of a FROM clause's plan. `conditions` apply to its rows."""
     if isinstance(plan, Filter | Join):
-        conditions = [*conditions, *plan.conditions]
-    if not (inputs := _joined_inputs(plan)):
+        conditions = [*conditions, *conjuncts(*plan.conditions)]
+        inputs = tuple(with_functions_placed(st, one, conditions) for one in plan.inputs())
+    elif isinstance(plan, Apply):
+        inputs = (with_functions_placed(st, plan.input, conditions), plan.subplan)
+    else:
         return plan
-    for at in inputs:
-        plan = _with_input(plan, at, with_functions_placed(plan.inputs()[at], conditions))
+    if any(new is not old for new, old in zip(inputs, plan.inputs(), strict=True)):
+        plan = plan.with_inputs(inputs)
     if isinstance(plan, Apply) and plan.kind is ApplyKind.LATERAL and _is_volatile_function(plan.subplan):
-        return _lowered(plan, plan.input, _columns_joined_to(plan.subplan, conditions)) or plan
+        return _lowered(st, plan, conditions)
     return plan
 
 
@@ -45,34 +52,29 @@ def _is_volatile_function(plan: Logical) -> bool:
     return isinstance(plan, FunctionScan) and is_volatile_plan(plan)
 
 
-def _joined_inputs(plan: Logical) -> tuple[int, ...]:
-    """Return the positions of those inputs of a filter or join whose columns it passes on, without adding NULLs."""
-    if isinstance(plan, Join):
-        return {JoinKind.INNER: (0, 1), JoinKind.LEFT: (0,)}.get(plan.kind, ())
-    return (0,) if isinstance(plan, Filter | Apply) else ()
+def _lowered(st: BindContext, call: Apply, conditions: Sequence[Expr]) -> Logical:
+    """Exchange a call with the function directly before it, if that is allowed."""
+    other = call.input
+    if not (
+        isinstance(other, Apply) and other.kind is ApplyKind.LATERAL and _may_pass(call, other, conditions)
+    ):
+        return call
+    has_rows = st.new_col(BOOL, "exists", nullable=False)
+    copy = replace(other.subplan, columns=tuple(st.new_col(c.type, c.name) for c in other.subplan.columns))
+    tested = Apply((*other.input.columns, has_rows), other.input, copy, ApplyKind.EXISTS, other.outer)
+    called = call.with_inputs((Filter(tested.columns, tested, (has_rows,)), call.subplan))
+    return other.with_inputs((called, other.subplan))
 
 
-def _with_input(plan: Logical, at: int, new: Logical) -> Logical:
-    inputs = plan.inputs()
-    return plan if new is inputs[at] else plan.with_inputs((*inputs[:at], new, *inputs[at + 1 :]))
-
-
-def _columns_joined_to(function: Logical, conditions: Sequence[Expr]) -> set[int]:
-    """Return the ids of the other columns in equalities that read the function's results."""
-    results = {column.id for column in function.columns}
-    equalities = (one for one in conjuncts(*conditions) if isinstance(one, Call) and one.name == "=")
-    read = (columns_of(equality).keys() for equality in equalities)
-    return {id_ for ids in read if not results.isdisjoint(ids) for id_ in ids} - results
-
-
-def _lowered(call: Apply, rows: Logical, joined_ids: set[int]) -> Logical | None:
-    """Return `rows` with the function applied before the joined items that it does not read, if there are any."""
-    for at in _joined_inputs(rows):
-        below = rows.inputs()[at]
-        if all(column in below.columns for column, _ in call.outer):
-            lowered = _lowered(call, below, joined_ids)
-            added_ids = {column.id for column in rows.columns} - {column.id for column in below.columns}
-            if lowered is None and not joined_ids.isdisjoint(added_ids):
-                lowered = call.with_inputs((below, call.subplan))
-            return None if lowered is None else _with_input(rows, at, lowered)
-    return None
+def _may_pass(call: Apply, other: Apply, conditions: Sequence[Expr]) -> bool:
+    """Whether `other` is a function without effects that the call does not read, and is only joined to its results."""
+    if not isinstance(other.subplan, FunctionScan) or is_volatile_plan(other.subplan):
+        return False
+    other_ids = {column.id for column in other.subplan.columns}
+    result_ids = {column.id for column in call.subplan.columns}
+    relevant = [condition for condition in conditions if not other_ids.isdisjoint(columns_of(condition))]
+    return (
+        other_ids.isdisjoint(column.id for column, _ in call.outer)
+        and any(isinstance(condition, Call) and condition.name == "=" for condition in relevant)
+        and not any(result_ids.isdisjoint(columns_of(condition)) for condition in relevant)
+    )

@@ -121,7 +121,7 @@ class QueryBinder:
             condition = exprs.bind_condition(where, "WHERE")
             plan = exprs.take_applies(plan)
             plan = Filter(plan.columns, plan, (condition,))
-        return with_functions_placed(plan) if self.st.may_write or self.st.calls_volatile else plan
+        return with_functions_placed(self.st, plan) if self.st.may_write or self.st.calls_volatile else plan
 
     def bind_query(
         self, query: ast.Query, scope: Scope, *, keep_unknown: bool = False
