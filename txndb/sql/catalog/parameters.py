@@ -111,10 +111,11 @@ class Parameter(msgspec.Struct, frozen=True):
 
     def show(self, value: str) -> str:
         """Format a value in normal form as SHOW does, with the largest unit that leaves a whole number."""
+        value = self.rounded(value)
         for unit, size in reversed(_UNITS[self.unit].items()):
             if float(value) > 0 and (amount := round(float(value) / size, 9)).is_integer():
                 return f"{int(amount)}{unit}"
-        return self.rounded(value)
+        return value
 
 
 def _read(file: str) -> dict[str, Parameter]:

@@ -379,8 +379,8 @@ class Codegen:
         uses = [int(m) for m in _PLACEHOLDER.findall(template)] if template is not None else []
         volatile_count = self._volatile_count
         sources = [self.value(arg) for arg in expr.args]
-        if len(sources) > 1 and self._volatile_count > volatile_count:
-            # A NULL must not keep another argument from having its effects.
+        if len(sources) > 1 and self._volatile_count > volatile_count and "None" not in sources:
+            # As in PostgreSQL, only a constant NULL keeps another argument from having its effects.
             temps = [self.temp() for _ in sources]
             assignments = (f"({temp} := {source})" for temp, source in zip(temps, sources, strict=True))
             checks.append(f"({', '.join(assignments)})")

@@ -260,9 +260,13 @@ class CallStack:
                 return cast(T, found[0])
             wait(catalog_use.wait_until_usable())
 
-    def convert(self, value: Datum, source: SqlType, target: DeclaredType) -> Datum:
-        """Convert a value as an assignment to the target type does."""
+    def convert(self, value: Datum, source: SqlType, target: DeclaredType, domain_id: int = 0) -> Datum:
+        """Convert a value as an assignment to the target type does. It is not checked against `domain_id`, which its
+        column has already.
+        """
         wanted = target.type
+        if domain_id and domain_id == target.domain_id and source.oid == wanted.oid:
+            target = DeclaredType(wanted)
         field_domain_ids: tuple[int, ...] = ()
         if value is None:
             if not target.domain_id:

@@ -341,20 +341,20 @@ class Activation:
         """Return a variable's declaration."""
         return cast(pl.Routine, self.program.body.code).variables[slot]
 
-    def assign(self, place: pl.Place, value: Datum, type_: SqlType) -> None:
-        """Assign a value of type `type_` to a variable or to one of its fields."""
+    def assign(self, place: pl.Place, value: Datum, type_: SqlType, domain_id: int = 0) -> None:
+        """Assign a value of this type and domain to a variable or to one of its fields."""
         slot = place.slot
         if place.field:
-            self._assign_field(place, value, type_)
+            self._assign_field(place, value, type_, domain_id)
             return
         if value is None and self.variable(slot).not_null:
             message = (
                 f'null value cannot be assigned to variable "{self.variable(slot).name}" declared NOT NULL'
             )
             raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, message)
-        self.values[slot] = self.call_stack.convert(value, type_, self.declared[slot])
+        self.values[slot] = self.call_stack.convert(value, type_, self.declared[slot], domain_id)
 
-    def _assign_field(self, place: pl.Place, value: Datum, type_: SqlType) -> None:
+    def _assign_field(self, place: pl.Place, value: Datum, type_: SqlType, domain_id: int) -> None:
         row = self.values[place.slot]
         rows = self.declared[place.slot].type
         name = self.variable(place.slot).name
@@ -371,7 +371,7 @@ class Activation:
             return made, at, declared_fields(st.catalog, now)[at]
 
         made, at, declared = self.call_stack.cached((rows, type(row), place.field), find)
-        changed = with_field(made, at, row, self.call_stack.convert(value, type_, declared))
+        changed = with_field(made, at, row, self.call_stack.convert(value, type_, declared, domain_id))
         if self.declared[place.slot].domain_id:
             changed = self.call_stack.convert(changed, rows, self.declared[place.slot])
         self.values[place.slot] = changed
@@ -385,10 +385,11 @@ class Activation:
         if len(places) == 1 and not first.field and self.declared[first.slot].type.kind == ValueKind.RECORD:
             self.assign(first, self._missing_row(first.slot, made) if row is None else made(row), RECORD)
             return
-        if row is None:
-            row = [None] * len(made.types)
         for at, place in enumerate(places):
-            self.assign(place, *((row[at], made.types[at]) if at < len(row) else (None, UNKNOWN)))
+            if row is None or at >= len(row):
+                self.assign(place, None, UNKNOWN)
+            else:
+                self.assign(place, row[at], made.types[at], made.domain_at(at))
 
     def _missing_row(self, slot: int, made: type[Record]) -> Record:
         """Return the NULLs that a row variable gets if there is no row, whatever the domains of its fields allow."""
@@ -435,15 +436,27 @@ class Activation:
         fields = fields_of(self.call_stack.catalog(), self.program.result.type)
         return class_of(fields)([None] * len(fields)) if fields else None
 
-    def result(self, value: Datum, type_: SqlType) -> Datum:
-        """Convert a value to the function's result type."""
-        row = self.call_stack.convert(value, type_, self.program.result)
+    def result(self, value: Datum, type_: SqlType, domain_id: int = 0) -> Datum:
+        """Convert a value of this type and domain to the function's result type."""
+        row = self.call_stack.convert(value, type_, self.program.result, domain_id)
         outputs = self.program.function.outputs
         if row is not None and len(outputs) > 1:
-            for output, field, field_type in zip(outputs, row, field_types(row), strict=True):
+            given = type(value) if isinstance(value, Record) else Record
+            for at, (output, field, field_type) in enumerate(
+                zip(outputs, row, field_types(row), strict=True)
+            ):
                 if output.domain_id:
-                    self.call_stack.convert(field, field_type, DeclaredType(field_type, output.domain_id))
+                    target = DeclaredType(field_type, output.domain_id)
+                    self.call_stack.convert(field, field_type, target, given.domain_at(at))
         return row
+
+    def result_of_row(self, row: Sequence[Datum], made: type[Record], *, is_one_column: bool) -> Datum:
+        """Convert a query's row, or else its only column, to the function's result type."""
+        return (
+            self.result(row[0], made.types[0], made.domain_at(0))
+            if is_one_column
+            else self.result(made(row), RECORD)
+        )
 
 
 def _counted_as_volatile(evaluate: Evaluator, row: Row, values: Sequence[Datum], env: EvalContext) -> Row:
@@ -477,5 +490,5 @@ def run_sql_function(frame: Activation, statements: list[pl.Sql]) -> Datum:
             and row[0] is not None
         ):
             frame.must_have_width(len(row[0]))
-        values.append((frame.result(row[0], made.types[0]) if whole else frame.result(made(row), RECORD),))
+        values.append((frame.result_of_row(row, made, is_one_column=whole),))
     return values if function.returns_set else values[0][0] if values else None

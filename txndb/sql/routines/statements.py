@@ -27,7 +27,7 @@ from txndb.sql.routines.frame import Activation
 from txndb.sql.routines.loops import numbers_of, rounds_of
 from txndb.sql.routines.shared_rounds import SharedRounds, one_by_one
 from txndb.sql.session.statement_kinds import PLANNED
-from txndb.sql.types.core import BOOL, INT8, OID, RECORD, TEXT, UNKNOWN, VOID
+from txndb.sql.types.core import BOOL, INT8, OID, TEXT, UNKNOWN, VOID
 from txndb.sql.types.nested.records import class_of, field_types, record_class
 from txndb.sql.types.representations import ValueKind
 
@@ -248,9 +248,7 @@ class Call:
         of_rows = frame.program.result.type.kind == ValueKind.RECORD
         for row in rows:
             self._call_stack.step()
-            self._add_result_row(
-                frame.result(made(row), RECORD) if of_rows else frame.result(row[0], made.types[0])
-            )
+            self._add_result_row(frame.result_of_row(row, made, is_one_column=not of_rows))
         self._counted(len(rows))
 
     # --- SQL

@@ -729,7 +729,8 @@ class SelectBinder:
         """
         if self.exprs.bound_keys and node in self.exprs.bound_keys:
             return self.exprs.bind(node)
-        found = (at for at, target in enumerate(targets) if self.exprs.applies and target.is_written(node))
+        may_have_subqueries = self.exprs.applies or self.st.calls  # Those that run inline count as calls.
+        found = (at for at, target in enumerate(targets) if may_have_subqueries and target.is_written(node))
         return next((self._output_at(node, targets, at) for at in found), None)
 
     def _sort_items(self, targets: list[_Target]) -> list[SortItem]:

@@ -144,7 +144,7 @@ def bind_routine(
     if function.aggregate or node.pos:  # other calls check EXECUTE when they run
         st.required_privileges.functions.append(function)
     call = _call(binder, node, function, found, args, defined)
-    if not is_from_item and (body := inlined_value(st, function, call)) is not None:
+    if not is_from_item and (body := inlined_value(st, function, call, binder.applies)) is not None:
         return body
     st.calls = True
     st.may_write |= function.effective_volatility == "v"

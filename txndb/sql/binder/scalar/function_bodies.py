@@ -10,14 +10,14 @@ a call, and fails when it runs. The plan depends on the function and on all that
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from txndb.exceptions import SqlError
 from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.scalar.coerce import coerce, retype
 from txndb.sql.binder.scalar.variables import Variables, argument_slots
-from txndb.sql.binder.scope import BindContext, Scope
+from txndb.sql.binder.scope import BindContext, Scope, Subquery
 from txndb.sql.catalog.acl.lists import EXECUTE
 from txndb.sql.catalog.descriptors import FunctionDesc, TableDesc
 from txndb.sql.parse import ast, parse
@@ -35,6 +35,7 @@ from txndb.sql.plan.expr import (
     Param,
     Quantified,
     SetCall,
+    columns_of,
     is_volatile,
     transform,
     walk,
@@ -56,8 +57,10 @@ REPEATED_NODES_MAX: Final = 4
 _VOLATILITIES: Final = "isv"
 
 
-def inlined_value(st: BindContext, function: FunctionDesc, call: Call) -> Expr | None:
-    """Return the expression that a call stands for, or None."""
+def inlined_value(
+    st: BindContext, function: FunctionDesc, call: Call, subqueries: Sequence[Subquery]
+) -> Expr | None:
+    """Return the expression that a call stands for, or None. Its arguments may read the results of `subqueries`."""
     if function.returns_set or call.type.kind == ValueKind.RECORD or call.type.category == "P":
         return None
     if (tried := try_body(st, function, call)) is None:
@@ -81,6 +84,9 @@ def inlined_value(st: BindContext, function: FunctionDesc, call: Call) -> Expr |
     uses = Counter(part.index for part in walk(body) if isinstance(part, Param))
     if any(uses[at] > 1 and not _is_cheap(arg) for at, arg in enumerate(call.args)):
         return None
+    ignored_ids = {id_ for at, arg in enumerate(call.args) if not uses[at] for id_ in columns_of(arg)}
+    if ignored_ids and any(column.id in ignored_ids for column, *_ in subqueries):
+        return None  # The subquery would seem to lie outside an aggregate around the call.
     st.relations |= inner.relations
     st.session_value_count += inner.session_value_count
     for flag in ("calls", "shares_snapshot", "needs_own_transaction", "reads_catalog", "resolves_names"):

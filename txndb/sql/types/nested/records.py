@@ -26,6 +26,10 @@ class Record(tuple[Datum, ...]):
     domain_ids: ClassVar[tuple[int, ...]] = ()
     """For a row of a routine's query, the domain that each column has, or 0. It is empty if none has one."""
 
+    @classmethod
+    def domain_at(cls, position: int) -> int:
+        return cls.domain_ids[position] if position < len(cls.domain_ids) else 0
+
     def __reduce__(self) -> tuple[Any, ...]:
         return _record, (type(self).types, tuple(self), type(self).names)
 
