@@ -222,6 +222,8 @@ class BindContext:
     """If this context tries a function's body, the functions that have been tried for the outermost call."""
     query_binder: Callable[[BindContext], Any] | None = None
     """Makes the `QueryBinder` of such a body, which is in a layer above that of expressions."""
+    inlined_functions: tuple[range, ...] = ()
+    """The column ids of each function in FROM that has been inlined."""
     type_parameters: Callable[[BindContext, Sequence[Cte]], None] | None = None
     """Gives untyped parameters the types that these new CTEs determine (`query.cte_parameters`)."""
     is_in_older_routine = False
@@ -296,7 +298,6 @@ class BindContext:
         self.shared: list[tuple[ast.CommonTable, Logical, list[str]]] = []
         """The materialized CTEs that have been bound. The index of each is its number."""
         self.inlined_ctes: list[range] = []  # the column ids of each inlined reference to a CTE
-        self.inlined_functions: list[range] = []  # the column ids of each inlined function in FROM
         self.collation = catalog.default_collation(info.database_id)
         self.from_items: list[FromItem] = []
         self.table_columns: dict[int, tuple[int, int]] = {}

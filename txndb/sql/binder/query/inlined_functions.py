@@ -75,7 +75,7 @@ def inlined_rows(exprs: ExprBinder, call: Expr, name: str, flags: tuple[bool, bo
             plan, _ = exprs.bind_query(query, Scope())
         finally:
             st.inlining, st.is_top = saved
-    st.inlined_functions.append(range(first_id, st.next_column_id))
+    st.inlined_functions += (range(first_id, st.next_column_id),)
     pairs = zip(plan.columns, fields, strict=True)
     values = tuple(coerce(st, column, type_, Coercion.ASSIGNMENT) for column, (type_, _) in pairs)
     return Project(tuple(st.new_col(*field) for field in fields), plan, values)

@@ -67,7 +67,7 @@ def bind_locking(
     for clause in query.locking:
         if resolver := queries.st.resolving(clause):
             resolver.locked |= {n.pos: c.range for n in clause.of for c in scope.columns if c.table == n.name}
-        exempt = queries.st.inlined_functions + ([] if clause.of else queries.st.inlined_ctes)
+        exempt = (*queries.st.inlined_functions, *(() if clause.of else queries.st.inlined_ctes))
         for scan in [scan for item in _from_items(clause, plan, scope) for scan in _scans_in(item)]:
             if any(scan.columns[0].id in ids for ids in exempt):
                 continue
