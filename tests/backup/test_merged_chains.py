@@ -147,7 +147,7 @@ def run_random_statements(world, rng, session, count, on_moment):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(24))
+@pytest.mark.parametrize("seed", range(6))
 def test_every_moment_of_a_merged_chain_equals_the_source(seed, monkeypatch):
     """Each moment is restored with the chain that was listed soon after it, resumed on a new one, and restored anew."""
     rng = Random(seed)
@@ -200,6 +200,12 @@ def test_every_moment_of_a_merged_chain_equals_the_source(seed, monkeypatch):
         versions = [version for _, page in pages for version in decode_page(page)]
         assert not any(key in temporary_keys or b"temporary" in (value or b"") for key, _, value in versions)
         check_order(versions)
+
+
+@pytest.mark.long(reason="The test above has other seeds.")
+@pytest.mark.parametrize("seed", range(6, 24))
+def test_merged_chains_with_further_seeds(seed, monkeypatch):
+    test_every_moment_of_a_merged_chain_equals_the_source(seed, monkeypatch)
 
 
 def check_order(versions):

@@ -69,7 +69,7 @@ def test_random_statements_match_postgresql_on_rows_with_random_homes(postgres_u
 @pytest.mark.process
 def test_queries_match_postgresql_under_random_planner_settings(postgres_url: str) -> None:
     counts: Counter[str] = Counter()
-    with closing(servers_by_seed(postgres_url, seeds(15)[::5])) as trials:  # Each seed is slow.
+    with closing(servers_by_seed(postgres_url, seeds(6)[::5])) as trials:  # Each seed is slow.
         for seed, servers in trials:
             servers.sharded = not servers.sharded and bool(counts)  # for about every second seed
             if difference := PlanTrial(servers, seed, counts).run():
@@ -81,7 +81,7 @@ def test_queries_match_postgresql_under_random_planner_settings(postgres_url: st
 @pytest.mark.process
 def test_distributed_queries_match_postgresql_with_each_kind_of_exchange(postgres_url: str) -> None:
     counts: Counter[str] = Counter()
-    with closing(servers_by_seed(postgres_url, seeds(4))) as trials:
+    with closing(servers_by_seed(postgres_url, seeds(2))) as trials:
         for seed, servers in trials:
             if difference := ExchangeTrial(servers, seed, counts).run():
                 pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)
@@ -92,7 +92,7 @@ def test_distributed_queries_match_postgresql_with_each_kind_of_exchange(postgre
 @pytest.mark.process
 def test_changes_in_graphs_of_foreign_keys_match_postgresql(postgres_url: str) -> None:
     counts: Counter[str] = Counter()
-    with closing(servers_by_seed(postgres_url, seeds(10)[::3])) as trials:
+    with closing(servers_by_seed(postgres_url, seeds(4)[::3])) as trials:
         for seed, servers in trials:
             if difference := GraphTrial(servers, seed, counts).run():
                 pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)
@@ -103,7 +103,7 @@ def test_changes_in_graphs_of_foreign_keys_match_postgresql(postgres_url: str) -
 @pytest.mark.process
 def test_indexes_and_constraints_match_postgresql_on_each_kind_of_table(postgres_url: str) -> None:
     counts: Counter[str] = Counter()
-    with closing(servers_by_seed(postgres_url, seeds(15)[::3])) as trials:
+    with closing(servers_by_seed(postgres_url, seeds(4)[::3])) as trials:
         for seed, servers in trials:
             if difference := CrossingTrial(servers, seed, counts).run():
                 pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)

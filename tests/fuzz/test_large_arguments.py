@@ -20,16 +20,20 @@ SELECTIONS = {
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads the peak memory from /proc")
-@pytest.mark.parametrize(
-    "name",
-    SELECTIONS,
-)
+@pytest.mark.parametrize("name", ["escapes in JSON and its paths"])
 def test_large_arguments_are_charged_and_do_not_hold_the_event_loop(name: str) -> None:
     command = [sys.executable, "-m", "tests.fuzz.large_arguments", "--megabytes=8", *SELECTIONS[name]]
     result = subprocess.run(
         command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False
     )
     assert result.returncode == 0, result.stderr
+
+
+@pytest.mark.long(reason="The test above makes the same checks for other calls.")
+@pytest.mark.skipif(sys.platform != "linux", reason="it reads the peak memory from /proc")
+@pytest.mark.parametrize("name", ["a sample of all calls"])
+def test_sample_of_all_calls_with_large_arguments(name):
+    test_large_arguments_are_charged_and_do_not_hold_the_event_loop(name)
 
 
 def test_long_name_of_a_search_configuration_is_not_copied() -> None:

@@ -78,6 +78,7 @@ def take_scheduled_backup(node):
     wait_until(lambda: value(node, f"{SUCCEEDED} AND created > '{began}'"), bound_s=150)
 
 
+@pytest.mark.long(reason="Other tests cover each of these operations, without waiting for a schedule.")
 @pytest.mark.process
 def test_backups_rotations_and_a_replacement_give_clients_no_error(tmp_path, object_store):
     keyring = Keyring(tmp_path / "certs")

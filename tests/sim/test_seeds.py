@@ -48,6 +48,7 @@ def test_database_has_no_violations_under_all_faults() -> None:
     _check(Request(seconds=2.0), 1)
 
 
+@pytest.mark.long(reason="The gate simulates thirty seeds in a stage of its own.")
 @pytest.mark.parametrize("seed", range(2, 6))
 def test_database_has_no_violations_with_further_seeds(seed: int) -> None:
     _check(Request(seconds=2.0), seed)

@@ -25,6 +25,7 @@ def _shape(machine: object) -> Shape:
     }
 
 
+@pytest.mark.long(reason="It repeats a simulation with a check after every event.")
 def test_simulator_skips_invariant_checks_only_for_unchanged_replicas(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

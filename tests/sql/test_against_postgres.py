@@ -135,7 +135,7 @@ def test_statements_match_postgres_in_all_modes(path, name, postgres_records, po
     _compare(path, name, wire.MODES, "", postgres_records, postgres_mode, request)
 
 
-@pytest.mark.parametrize(("path", "name"), list(_cases(FILES_WITH_STATEMENTS_BY_KEY, is_golden=False)))
+@pytest.mark.parametrize(("path", "name"), list(_cases(FILES_WITH_STATEMENTS_BY_KEY, is_golden=True)))
 def test_statements_match_postgres_without_shortcuts(path, name, postgres_records, postgres_mode, request):
     if postgres_mode.runs_txndb:
         _compare(path, name, wire.MODES, WITHOUT_SHORTCUTS, postgres_records, postgres_mode, request)

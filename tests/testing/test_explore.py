@@ -25,6 +25,9 @@ from txndb.testing.world import SimulatedCluster
 
 pytestmark = pytest.mark.slow
 
+MAIN_BUGS = ("lock order", "side effect", "blind retry")
+FURTHER_BUGS = [name for name in BUGS if name not in MAIN_BUGS]
+
 
 @pytest.fixture
 def world():
@@ -32,16 +35,28 @@ def world():
         yield made
 
 
-@pytest.mark.parametrize("name", BUGS)
+@pytest.mark.parametrize("name", MAIN_BUGS)
 def test_planted_bug_is_found_and_shrunk(world, name):
     report = str(failure_of(explore, world, name, fixed=False, shrink_seconds=600))
     assert BUGS[name].evidence in report
     assert int(re.search(r"shrunk to \d clients?, (\d+) operation", report)[1]) <= BUGS[name].operations_max
 
 
-@pytest.mark.parametrize("name", BUGS)
+@pytest.mark.long(reason="The test above and the tutorial find other bugs.")
+@pytest.mark.parametrize("name", FURTHER_BUGS)
+def test_further_planted_bug_is_found_and_shrunk(world, name):
+    test_planted_bug_is_found_and_shrunk(world, name)
+
+
+@pytest.mark.parametrize("name", MAIN_BUGS)
 def test_corrected_program_passes(world, name):
     assert explore(world, name, fixed=True, seeds=8).ok > 30
+
+
+@pytest.mark.long(reason="The test above explores other programs.")
+@pytest.mark.parametrize("name", FURTHER_BUGS)
+def test_further_corrected_program_passes(world, name):
+    test_corrected_program_passes(world, name)
 
 
 @pytest.mark.parametrize("fault", NODE_FAULTS)

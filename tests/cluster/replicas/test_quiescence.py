@@ -133,6 +133,7 @@ def test_write_succeeds_after_the_leader_of_a_quiesced_range_is_isolated() -> No
     assert world.at(other, "INSERT INTO t VALUES (2, 2) RETURNING v") == [(2,)]
 
 
+@pytest.mark.long(reason="It repeats the simulations with another setting.")
 def test_simulation_passes_when_ranges_quiesce_after_one_tick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("txndb.ranges.replica.QUIESCE_US", 0)
     quiesce, quiesced = Raft.quiesce, []

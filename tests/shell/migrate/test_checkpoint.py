@@ -105,7 +105,6 @@ PAIRS = (
     (REFERENCE_VERSION, "within txndb"),
 )
 both_directions = pytest.mark.parametrize("direction", ["to txndb", "to postgres"])
-every_pair = pytest.mark.parametrize(("peer_version", "direction"), PAIRS)
 
 
 @pytest.fixture
@@ -133,7 +132,7 @@ def start_and_compare(source, target, *options):
     return migrate(source, target, "--compare", *options)
 
 
-@every_pair
+@pytest.mark.parametrize(("peer_version", "direction"), PAIRS[:2])
 def test_every_kind_of_change_after_a_comparison_refuses_the_cutover(pair):
     source, target = pair
     cases = LOOKED_UP | READ_IN_FULL
@@ -156,6 +155,12 @@ def test_every_kind_of_change_after_a_comparison_refuses_the_cutover(pair):
     assert listed(output, "compared in full") == {*READ_IN_FULL, "source_rewritten"}
     migrate(source, target, "--abandon", "--yes")
     assert sql(source, LEFTOVERS) == sql(target, LEFTOVERS) == []
+
+
+@pytest.mark.long(reason="The test above has both directions.")
+@pytest.mark.parametrize(("peer_version", "direction"), PAIRS[2:])
+def test_change_refuses_the_cutover_between_further_servers(pair):
+    test_every_kind_of_change_after_a_comparison_refuses_the_cutover(pair)
 
 
 @contextmanager
@@ -186,7 +191,7 @@ def busy_writer(url):
         writer.result()
 
 
-@every_pair
+@pytest.mark.parametrize(("peer_version", "direction"), PAIRS[:2])
 def test_comparison_beside_a_writer_finds_only_real_differences_and_the_cutover_reads_only_changes(
     pair, monkeypatch
 ):
@@ -206,6 +211,14 @@ def test_comparison_beside_a_writer_finds_only_real_differences_and_the_cutover_
     sql(source, "UPDATE accounts SET balance = 5 WHERE id BETWEEN 101 AND 120")
     assert rows_read(migrate(source, target, "--cutover", "--yes")) == 20
     assert sql(source, LEFTOVERS) == sql(target, LEFTOVERS) == []
+
+
+@pytest.mark.long(reason="The test above has both directions.")
+@pytest.mark.parametrize(("peer_version", "direction"), PAIRS[2:])
+def test_comparison_beside_a_writer_between_further_servers(pair, monkeypatch):
+    test_comparison_beside_a_writer_finds_only_real_differences_and_the_cutover_reads_only_changes(
+        pair, monkeypatch
+    )
 
 
 @on_newest_postgres

@@ -25,17 +25,13 @@ def txndb_url(tmp_path: Path) -> Iterator[str]:
 
 
 @pytest.mark.process
-@pytest.mark.parametrize(
-    "rounds",
-    [1, 2],
-)
-def test_dump_round_trips_between_txndb_and_postgres(postgres_url: str, txndb_url: str, rounds: int) -> None:
+def test_dump_round_trips_between_txndb_and_postgres(postgres_url: str, txndb_url: str) -> None:
     first = restored(txndb_url, "first", SCRIPTS[REFERENCE_VERSION])
     expected = rows(first)
-    model = definitions(restored(postgres_url, f"dump_model_{rounds}", SCRIPTS[REFERENCE_VERSION]))
+    model = definitions(restored(postgres_url, "dump_model", SCRIPTS[REFERENCE_VERSION]))
     here = first
-    for form in ("plain", "custom")[:rounds]:  # The second round dumps what the first one restored.
-        there = restored(postgres_url, f"dump_{form}_{rounds}", run("pg_dump", here, f"--format={form}"))
+    for form in ("plain", "custom"):  # The second round dumps what the first one restored.
+        there = restored(postgres_url, f"dump_{form}", run("pg_dump", here, f"--format={form}"))
         assert definitions(there) == model
         assert rows(there) == expected
         here = restored(txndb_url, form, run("pg_dump", there, f"--format={form}"))

@@ -88,7 +88,7 @@ def draw_condition(rng, columns, depth=0):
     return f"({rng.choice(TERMS).format(*rng.sample(VALUES[column], 2), c=column)})"
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(2))
 def test_random_conditions_find_the_same_rows_with_and_without_a_partial_index(seed):
     async def run():
         rng = Random(seed)
@@ -107,3 +107,9 @@ def test_random_conditions_find_the_same_rows_with_and_without_a_partial_index(s
         assert use_count >= 5
 
     run_async(run())
+
+
+@pytest.mark.long(reason="The test above has other seeds.")
+@pytest.mark.parametrize("seed", range(2, 6))
+def test_partial_indexes_with_further_seeds(seed):
+    test_random_conditions_find_the_same_rows_with_and_without_a_partial_index(seed)

@@ -172,7 +172,7 @@ async def problems_finding(session, index, spelling):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", range(1))
 def test_an_index_and_its_dump_are_interchangeable(postgres_records, seed):
     rng = random.Random(seed)
     templates = [(draw_key(rng), draw_condition(rng)) for _ in range(INDEXES_PER_SEED)]
@@ -198,6 +198,12 @@ def test_an_index_and_its_dump_are_interchangeable(postgres_records, seed):
 
     problems = run_async(run())
     assert not problems, "\n".join(problems)
+
+
+@pytest.mark.long(reason="The test above has other seeds.")
+@pytest.mark.parametrize("seed", range(1, SEEDS))
+def test_dumped_indexes_with_further_seeds(postgres_records, seed):
+    test_an_index_and_its_dump_are_interchangeable(postgres_records, seed)
 
 
 def test_a_statement_with_more_decisions_than_cached_plans_gets_the_right_rows():

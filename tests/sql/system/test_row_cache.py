@@ -56,7 +56,7 @@ async def context_of(session):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(1))
 def test_cached_rows_equal_those_built_from_scratch(seed):
     chance = random.Random(seed)
 
@@ -80,6 +80,12 @@ def test_cached_rows_equal_those_built_from_scratch(seed):
                         await bridge.interruptible(partial(check_table, table, context.catalog, info, chance))
 
     run_async(scenario())
+
+
+@pytest.mark.long(reason="The test above has other seeds.")
+@pytest.mark.parametrize("seed", range(1, 4))
+def test_cached_rows_with_further_seeds(seed):
+    test_cached_rows_equal_those_built_from_scratch(seed)
 
 
 @pytest.fixture
