@@ -70,8 +70,10 @@ test-slow: $(STAMP)
 test-alone: $(STAMP)
 	$(PYTEST) -m alone $(RUN_ARGS) -n 0 $(call files_marked,alone)
 
+# The longest of these tests takes a minute on a fast machine.
 test-long: $(STAMP)
-	$(PYTEST) --tier long $(if $(SHARE),--share $(SHARE)) $(RUN_ARGS) $(call files_marked,long)
+	$(PYTEST) --tier long $(if $(SHARE),--share $(SHARE)) --timeout 600 -o faulthandler_timeout=630 \
+		$(RUN_ARGS) $(call files_marked,long)
 
 test-all: test test-slow test-alone
 

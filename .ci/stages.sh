@@ -19,7 +19,7 @@ trap interrupt INT TERM HUP
 interrupt() {
   if [ -n "$running" ]; then
     kill -INT "$running"
-    add_row "$name" interrupted 0 0
+    add_row "$name" interrupted $((SECONDS - began_s))
   fi
   wait
   exit 130
@@ -33,22 +33,22 @@ identify_tree() {
   tree=$(git write-tree)
 }
 
-# The arguments are a stage's name, its result, and its elapsed and processor seconds.
+# The arguments are a stage's name, its result and its seconds.
 add_row() {
   local row
-  printf -v row '%-32s %3d:%02d  %6d:%02d  %s' "$1" $(($3 / 60)) $(($3 % 60)) $(($4 / 60)) $(($4 % 60)) "$2"
+  printf -v row '%-32s %3d:%02d  %s' "$1" $(($3 / 60)) $(($3 % 60)) "$2"
   table+=("$row")
 }
 
 print_table() {
-  printf '\n%-31s %7s  %9s  %s\n' Stage Elapsed Processor Result
+  add_row "the whole run" "" "$SECONDS"
+  printf '\n%-32s %6s  %s\n' Stage Time Result
   printf '%s\n' "${table[@]}"
-  printf '%-32s %3d:%02d\n' "the whole run" $((SECONDS / 60)) $((SECONDS % 60))
 }
 
 # Runs a command under a name, whether or not it has passed before, and sets `result`.
 run_stage() {
-  local name=$1 status=124 elapsed_s=0 user_s=0 system_s=0 TIMEFORMAT='%0R %0U %0S'
+  local name=$1 status=124 began_s=$SECONDS
   local limit_s=$((RUN_S_MAX - SECONDS < STAGE_S_MAX ? RUN_S_MAX - SECONDS : STAGE_S_MAX))
   if ((limit_s > 0)); then
     printf '\n== %s\n' "$name"
@@ -57,9 +57,8 @@ run_stage() {
     setpriv --pdeathsig INT timeout --signal=INT --kill-after=30 "$limit_s" "${@:2}" &
     running=$!
     status=0
-    { time wait "$running" || status=$?; } 2>"$work/times"
+    wait "$running" || status=$?
     running=""
-    read -r elapsed_s user_s system_s < <(tail -n 1 "$work/times")
   fi
   if ((status == 0)); then
     result=passed
@@ -71,9 +70,9 @@ run_stage() {
     result="${without_time:-FAILED}: no time was left"
   fi
   [[ $result != FAILED* ]] || has_failed=true
-  local remark=""
+  local remark="" elapsed_s=$((SECONDS - began_s))
   ((elapsed_s <= STAGE_S_GOAL)) || remark=" (over ten minutes)"
-  add_row "$name" "$result$remark" "$elapsed_s" $((user_s + system_s))
+  add_row "$name" "$result$remark" "$elapsed_s"
 }
 
 # Sets `pass` to the file that stands for a pass of this stage on the tree as it is now.
@@ -87,7 +86,7 @@ stage() {
   name_pass "$@"
   local pass_before=$pass
   if [ -e "$pass" ]; then
-    add_row "$1" "passed earlier" 0 0
+    add_row "$1" "passed earlier" 0
     return
   fi
   run_stage "$@"
@@ -104,7 +103,7 @@ stage_if_time_is_left() {
   if ((RUN_S_MAX - SECONDS >= STAGE_S_GOAL * 3 / 2)) || [ -e "$pass" ]; then
     stage "$@"
   else
-    add_row "$1" "$without_time: no time was left" 0 0
+    add_row "$1" "$without_time: no time was left" 0
   fi
 }
 

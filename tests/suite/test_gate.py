@@ -39,7 +39,7 @@ def run(clone, *lines):
     """Return the exit status, the stages that ran, and the table's results."""
     with start(clone, *lines) as gate:
         output = gate.stdout.read()
-    results = dict(re.findall(r"^(\w+) +\d+:\d\d +\d+:\d\d  (.*)$", output, re.MULTILINE))
+    results = dict(re.findall(r"^(\w+) +\d+:\d\d  (.*)$", output, re.MULTILINE))
     return gate.returncode, re.findall(r"^ran (\w+)$", output, re.MULTILINE), results
 
 
@@ -96,7 +96,7 @@ def test_hanging_stage_is_stopped(clone):
 def test_lack_of_time_fails_a_fixed_stage_but_only_skips_the_share(clone):
     share = "stage_if_time_is_left share bash -c 'echo ran share'"
     assert run(clone, "SECONDS=$((75 * 60))", share) == (0, [], {"share": "left out: no time was left"})
-    stopped = run(clone, "RUN_S_MAX=$((SECONDS + 1)) STAGE_S_GOAL=0", "stage_if_time_is_left share sleep 200")
+    stopped = run(clone, "RUN_S_MAX=$((SECONDS + 2)) STAGE_S_GOAL=0", "stage_if_time_is_left share sleep 200")
     assert stopped[0] == 0 and stopped[2]["share"].startswith("left out: no time was left")
     assert run(clone, "SECONDS=$((88 * 60))", LAST) == (1, [], {"last": "FAILED: no time was left"})
     assert run(clone, "SECONDS=$((64 * 60))", share) == (0, ["share"], {"share": "passed"})
@@ -108,11 +108,12 @@ def test_slow_stages_cover_each_module_once(clone):
         'stage() { printf "%s\\n" "$@"; }\n'
     )
     printed = subprocess.check_output([clone / ".ci/run"], text=True)
+    all_modules = sorted(ROOT.glob("tests/**/test_*.py"))
     covered = []
     for arguments in map(shlex.split, re.findall(r"^test-slow\nTESTS=(.*)", printed, re.MULTILINE)):
         paths = [ROOT / word for word in arguments if not word.startswith("--ignore=")]
         ignored = [ROOT / word.partition("=")[2] for word in arguments if word.startswith("--ignore=")]
-        modules = [module for path in paths for module in path.rglob("test_*.py")]
-        assert all(path.is_dir() for path in paths)
+        modules = [module for module in all_modules if any(map(module.is_relative_to, paths))]
+        assert all(path.exists() for path in paths)
         covered += [module for module in modules if not any(map(module.is_relative_to, ignored))]
-    assert sorted(covered) == sorted(ROOT.glob("tests/**/test_*.py"))
+    assert sorted(covered) == all_modules

@@ -31,7 +31,7 @@ def test_plain(): ...
 @pytest.mark.fuzz
 def test_fuzzer(): ...
 @pytest.mark.long(reason="It repeats another.")
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(40))
 def test_repeat(seed): ...
 class TestSlow:
     pytestmark = pytest.mark.slow
@@ -99,7 +99,7 @@ def test_consecutive_shares_have_each_long_test_once(tmp_path):
     numbers = range(1001, 1001 + tiers.SHARE_COUNT)
     shares = [selected_from_sample(tmp_path, "--tier=long", f"--share={number}") for number in numbers]
     assert all(shares)
-    assert sorted(name for share in shares for name in share) == sorted(f"repeat[{n}]" for n in range(20))
+    assert sorted(name for share in shares for name in share) == sorted(f"repeat[{n}]" for n in range(40))
 
 
 @pytest.mark.slow

@@ -21,7 +21,7 @@ class Tier(StrEnum):
 
 
 SLOW_BY_DEFAULT = {"fuzz", "alone", "live_postgres", "old_releases"}
-SHARE_COUNT = 4
+SHARE_COUNT = 6
 COLLECTED = pytest.StashKey[list[pytest.Item]]()
 """All collected tests, including those that the options deselect."""
 
