@@ -127,7 +127,7 @@ def _cases(files: Iterable[Path], *, is_golden: bool) -> Iterator[object]:
 def test_statements_match_postgres_in_one_mode(path, name, postgres_records, postgres_mode, request):
     if postgres_mode.runs_txndb:  # The test of all modes checks or rewrites the same record.
         mode = _quick_mode(name, SECTIONS[path][name])
-        _compare(path, name, (mode,), "", postgres_records, postgres_mode, request)
+        _compare(path, name, (mode,), "", postgres_records.unchecked(), postgres_mode, request)
 
 
 @pytest.mark.parametrize(("path", "name"), list(_cases(FILES, is_golden=True)))
@@ -138,7 +138,9 @@ def test_statements_match_postgres_in_all_modes(path, name, postgres_records, po
 @pytest.mark.parametrize(("path", "name"), list(_cases(FILES_WITH_STATEMENTS_BY_KEY, is_golden=True)))
 def test_statements_match_postgres_without_shortcuts(path, name, postgres_records, postgres_mode, request):
     if postgres_mode.runs_txndb:
-        _compare(path, name, wire.MODES, WITHOUT_SHORTCUTS, postgres_records, postgres_mode, request)
+        _compare(
+            path, name, wire.MODES, WITHOUT_SHORTCUTS, postgres_records.unchecked(), postgres_mode, request
+        )
 
 
 def _compare(

@@ -76,6 +76,10 @@ class Records:
         """The pytest command line that records this test's results again. Failure messages show it."""
         self._directory = directory
 
+    def unchecked(self) -> Records:
+        """Return the same records for a test that only reads them, because another one compares them with a server."""
+        return Records(Mode.READ, self._server_url, self._command, self._directory)
+
     def answers(
         self,
         name: str,
