@@ -18,10 +18,7 @@ from tests.support.releases import LAST_RELEASE, extract
 ROOT = Path(__file__).parents[1]
 GENERATED_PAGES = ("docs/reference/metrics.md", "docs/reference/settings.md")
 SYSTEM_TABLES_PAGE = "docs/reference/system-tables.md"
-ANNOUNCED_BREAKS = [
-    f"no longer true: {module}.connect has the default target=None"
-    for module in ("txndb.aio", "txndb.client", "txndb")
-]
+ANNOUNCED_BREAKS = []
 """The breaks since the last release, for which the changelog has the upgrade steps."""
 
 

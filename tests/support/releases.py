@@ -27,6 +27,7 @@ RELEASES = {
     20: "ae3c2990",
     21: "ccaa2a45",
     22: "52b73a52",
+    23: "193054b3",
 }
 """The Git commit that stands for each earlier release, by that release's cluster version."""
 LAST_RELEASE = RELEASES[max(RELEASES)]
